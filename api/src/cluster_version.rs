@@ -139,6 +139,7 @@ impl Command<'_> {
             Command::Extended(_) | Command::Fence(_) => ClusterVersion::V12,
             Command::TrimLeases { .. } | Command::ResetFences => ClusterVersion::V13,
             Command::SpaceAlarm { .. } | Command::LeaseAges { .. } => ClusterVersion::V15,
+            Command::MemberJoin { .. } => ClusterVersion::V15,
             Command::RequireRaise(_) | Command::RaiseRevision { .. } => ClusterVersion::V15,
         }
     }

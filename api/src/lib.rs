@@ -378,6 +378,11 @@ pub enum Command<'a> {
         peer_urls: Vec<&'a str>,
         is_learner: bool,
     },
+    /// Adds a learner that is *joining*: the leader promotes it once it has caught up. Since cluster version 15.
+    MemberJoin {
+        member_id: u64,
+        peer_urls: Vec<&'a str>,
+    },
     /// Removes a member. Its ID is never used again.
     MemberRemove {
         member_id: u64,

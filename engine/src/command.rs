@@ -112,7 +112,7 @@ pub fn put_key(entry: &[u8]) -> Option<&[u8]> {
 /// Whether an entry changes the set of voters or learners and must be proposed as a Raft
 /// configuration change. False for bytes shorter than a header.
 pub fn changes_configuration(entry: &[u8]) -> bool {
-    let kinds = [KIND_MEMBER_ADD, KIND_MEMBER_REMOVE, KIND_MEMBER_PROMOTE];
+    let kinds = [KIND_MEMBER_ADD, KIND_MEMBER_JOIN, KIND_MEMBER_REMOVE, KIND_MEMBER_PROMOTE];
     COMMAND_HEADER_SIZE_BYTES <= entry.len() && kinds.contains(&entry[1])
 }
 

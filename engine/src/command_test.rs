@@ -92,6 +92,7 @@ fn samples() -> Vec<Command<'static>> {
             ],
         },
         Command::MemberAdd { member_id: 11, peer_urls: vec!["http://c:2380"], is_learner: true },
+        Command::MemberJoin { member_id: 12, peer_urls: vec!["http://e:2380"] },
         Command::MemberRemove { member_id: 9 },
         Command::MemberPromote { member_id: 11 },
         Command::MemberUpdate { member_id: 11, peer_urls: vec!["http://d:2380"] },

@@ -113,6 +113,28 @@ pub(crate) fn add(
     store_member(store, system, &member)
 }
 
+/// Adds a learner, and marks it as joining. The mark ends with its promotion or its removal.
+pub(crate) fn join(
+    store: &mut Store,
+    system: &mut Tree,
+    id: u64,
+    peer_urls: &[&str],
+) -> Result<Result<(), Reject>, PageError> {
+    let outcome = add(store, system, id, peer_urls, true)?;
+    if outcome.is_ok() {
+        let key = member_key(id);
+        let mut record = system.get(store, &key)?.expect("it was just added").to_vec();
+        record[0] |= JOINING;
+        system.insert(store, &key, &record, EntryFlags::default())?;
+    }
+    Ok(outcome)
+}
+
+/// Whether a member is a learner that the leader is to promote.
+pub(crate) fn is_joining(store: &Store, system: &Tree, id: u64) -> Result<bool, PageError> {
+    Ok(system.get(store, &member_key(id))?.is_some_and(|record| record[0] & JOINING != 0))
+}
+
 /// Removes a member and records its ID so that it is not reused.
 pub(crate) fn remove(
     store: &mut Store,
@@ -248,8 +270,10 @@ fn store_member(
     member: &Member,
 ) -> Result<Result<(), Reject>, PageError> {
     let key = member_key(member.id);
-    let old_run = system.get(store, &key)?.and_then(|value| owned_run(&key, value));
-    let flags = if member.is_learner { LEARNER } else { 0 };
+    let old = system.get(store, &key)?;
+    let old_run = old.and_then(|value| owned_run(&key, value));
+    let mark = old.map_or(0, |value| value[0] & JOINING);
+    let flags = if member.is_learner { LEARNER | mark } else { 0 };
     let mut value = vec![flags];
     put_text(&member.name, &mut value);
     for urls in [&member.peer_urls, &member.client_urls, &member.binary_urls] {
@@ -336,3 +360,5 @@ fn take_texts(rest: &mut &[u8]) -> Vec<String> {
 const IN_RUN: u8 = 1;
 /// Flag: the member is a learner.
 const LEARNER: u8 = 2;
+/// Flag: the learner is joining.
+const JOINING: u8 = 4;

@@ -40,7 +40,7 @@ pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
 pub use cut::{CutCall, CutOrder, CutOutcome};
 pub use defragment::{Defragmenter, Obstacle, WalErasure};
-pub use errors::error_status;
+pub use errors::{CLUSTER_VERSION_TOO_OLD, error_status};
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 use net::etcd::method::Held;
@@ -356,6 +356,11 @@ pub enum MemberChange {
         peer_urls: Vec<String>,
         /// Whether it joins as a learner.
         is_learner: bool,
+    },
+    /// Add a learner that the leader promotes once it has caught up.
+    Join {
+        /// The new member's peer URLs.
+        peer_urls: Vec<String>,
     },
     /// Remove a member.
     Remove {

@@ -157,7 +157,7 @@ pub struct RaftOptions {
     pub leader_priority: u16,
     /// Restart the group with this member as its only voter (`--force-new-cluster`).
     pub is_force_new_cluster: bool,
-    /// Whether such a start also stores the advertised peer URLs, because the operator has named them.
+    /// The operator has named the advertised peer URLs, so such a start also stores them.
     pub forces_peer_urls: bool,
     /// The server has a source thread, and a group that this member bootstraps becomes a standby.
     pub has_source: bool,

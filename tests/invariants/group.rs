@@ -422,12 +422,23 @@ impl Group {
         self.send_http(slot, ListenerKind::Client, "POST /v3/maintenance/defragment", "{}")
     }
 
-    /// Waits for the response to that, for at most a minute. An error is the whole response.
+    /// Waits for the response to that. An error is the whole response.
     pub fn end_defragment(&mut self, slot: usize, connection: ConnectionId) -> Result<(), String> {
+        self.await_http(slot, connection).map(drop)
+    }
+
+    /// Like `http_post`, for a request that takes time. An error is a response without success.
+    pub fn post_and_wait(&mut self, slot: usize, path: &str, body: &str) -> Result<String, String> {
+        let connection = self.send_http(slot, ListenerKind::Client, &format!("POST {path}"), body);
+        self.await_http(slot, connection)
+    }
+
+    /// Waits for at most a minute.
+    fn await_http(&mut self, slot: usize, connection: ConnectionId) -> Result<String, String> {
         for _ in 0..60_000_000 / SLICE_US {
             match String::from_utf8(self.member(slot).take_sent(connection)).unwrap() {
                 response if response.is_empty() => self.advance(SLICE_US),
-                response if response.starts_with("HTTP/1.1 200 ") => return Ok(()),
+                response if response.starts_with("HTTP/1.1 200 ") => return Ok(response),
                 response => return Err(response),
             }
         }

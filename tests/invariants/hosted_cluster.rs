@@ -1,7 +1,7 @@
 //! Tests the hosted groups of a whole cluster, with simulator runs that have one kind of event each.
 //! In a drawn run, restarts and elections often wake a group that has missed such an event.
 
-use sim::coverage::Counter;
+use sim::coverage::{Counter, Coverage};
 use sim::plan::{Churn, FaultKind, KeyspacePlan, Plan};
 use sim::run::{Report, run};
 use sim::trace::Level;
@@ -65,6 +65,23 @@ fn running_groups_follow_a_membership_change() {
         plan.churn =
             Some(Churn { mean_us: 2_000_000, members_max: 4, voters_min: 2, has_wipes: false });
         run_with(plan, Counter::MemberRemoved);
+    }
+}
+
+/// The simulator checks at the end that each such member votes in every group, unless it was removed.
+#[test]
+fn joining_members_are_promoted_through_faults_and_absent_ones_are_removed() {
+    let mut coverage = Coverage::default();
+    for seed in 0..4 {
+        let mut plan = quiet_plan(seed);
+        (plan.fault_us, plan.calm_us, plan.is_strict_reconfig) = (25_000_000, 8_000_000, false);
+        plan.faults = vec![(FaultKind::Kill, 5_000_000), (FaultKind::Isolate, 5_000_000)];
+        plan.churn =
+            Some(Churn { mean_us: 300_000, members_max: 5, voters_min: 2, has_wipes: false });
+        coverage.merge(&run_with(plan, Counter::MemberRemoved).coverage);
+    }
+    for counter in [Counter::MemberJoined, Counter::AbsentMemberJoined] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
     }
 }
 

@@ -17,6 +17,7 @@ use sim::member::{SimMember, Storage};
 use sim::random::Random;
 
 use super::group::{Group, id_of, initial_members, url_of};
+use super::joining::join;
 use super::scripted::hello_of;
 
 const DEFAULT: CoreId = CoreId(0);
@@ -325,6 +326,25 @@ fn other_keyspaces_mirror_additions_promotions_and_removals() {
     for slot in (0..4).filter(|slot| *slot != gone) {
         assert_eq!(members(&mut cluster.events, slot), members(&mut cluster.default, slot));
     }
+}
+
+#[test]
+fn a_joining_member_is_promoted_only_once_it_has_caught_up_in_every_keyspace() {
+    let mut cluster = TwoKeyspaces::serving(3);
+    let leader = cluster.default.leader().unwrap();
+    let id = join(&mut cluster.default, leader, &url_of(3)).unwrap();
+    for group in [&mut cluster.default, &mut cluster.events] {
+        group.configs[3].member_id = id;
+    }
+    cluster.start(3);
+    cluster.events.isolate(3, true);
+    cluster.run_until("it serves", |cluster| cluster.default.member(3).is_serving);
+    cluster.advance(2 * SOON_US);
+    assert_eq!(voters(&mut cluster.default, leader), 3);
+    cluster.events.isolate(3, false);
+    cluster.run_until("it votes in both", |cluster| {
+        voters(&mut cluster.default, 3) == 4 && voters(&mut cluster.events, 3) == 4
+    });
 }
 
 /// The default keyspace elects its first leader after the other keyspace, whose leader requests the

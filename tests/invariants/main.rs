@@ -43,6 +43,7 @@ mod held_leases;
 mod hosted_cluster;
 mod hosted_core;
 mod hosting_member;
+mod joining;
 mod keyspaces;
 mod lease_bounds;
 mod lease_expiry;

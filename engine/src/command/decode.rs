@@ -127,6 +127,9 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
         },
         KIND_MEMBER_REMOVE => Command::MemberRemove { member_id: reader.u64()? },
         KIND_MEMBER_PROMOTE => Command::MemberPromote { member_id: reader.u64()? },
+        KIND_MEMBER_JOIN => {
+            Command::MemberJoin { member_id: reader.u64()?, peer_urls: reader.texts("peer_urls")? }
+        }
         KIND_MEMBER_UPDATE => Command::MemberUpdate {
             member_id: reader.u64()?,
             peer_urls: reader.texts("peer_urls")?,

@@ -124,7 +124,8 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         Command::MemberRemove { member_id } | Command::MemberPromote { member_id } => {
             out.extend_from_slice(&member_id.to_le_bytes());
         }
-        Command::MemberUpdate { member_id, peer_urls } => {
+        Command::MemberJoin { member_id, peer_urls }
+        | Command::MemberUpdate { member_id, peer_urls } => {
             out.extend_from_slice(&member_id.to_le_bytes());
             put_texts(peer_urls, out);
         }
@@ -235,6 +236,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::MemberPublish { .. } => KIND_MEMBER_PUBLISH,
         Command::MembersBootstrap { .. } => KIND_MEMBERS_BOOTSTRAP,
         Command::MemberAdd { .. } => KIND_MEMBER_ADD,
+        Command::MemberJoin { .. } => KIND_MEMBER_JOIN,
         Command::MemberRemove { .. } => KIND_MEMBER_REMOVE,
         Command::MemberPromote { .. } => KIND_MEMBER_PROMOTE,
         Command::MemberUpdate { .. } => KIND_MEMBER_UPDATE,

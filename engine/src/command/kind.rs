@@ -85,6 +85,7 @@ pub(super) const KIND_PROTECTION: u8 = 46;
 pub(super) const KIND_KEYSPACE_CONFIGURE_OPEN: u8 = 47;
 pub(super) const KIND_LEASE_AGES: u8 = 48;
 pub(super) const KIND_SPACE_ALARM: u8 = 49;
+pub(super) const KIND_MEMBER_JOIN: u8 = 50;
 
 /// Stands for the age of a held lease.
 pub(super) const AGE_HELD: u64 = u64::MAX;

@@ -88,6 +88,7 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         | Command::MembersBootstrap { .. }
         | Command::MemberPublish { .. }
         | Command::MemberAdd { .. }
+        | Command::MemberJoin { .. }
         | Command::MemberRemove { .. }
         | Command::MemberPromote { .. }
         | Command::MemberUpdate { .. }

@@ -195,6 +195,7 @@ impl Engine {
             Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
+            | Command::MemberJoin { .. }
             | Command::MemberRemove { .. }
             | Command::MemberPromote { .. }
             | Command::MemberUpdate { .. } => members::preflight(&trees.store, &trees.system)?,

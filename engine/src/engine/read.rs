@@ -434,6 +434,11 @@ impl Engine {
         members::members(&self.trees.store, &self.trees.system)
     }
 
+    /// Whether a member is a learner that the leader is to promote.
+    pub fn is_joining(&self, id: u64) -> Result<bool, PageError> {
+        members::is_joining(&self.trees.store, &self.trees.system, id)
+    }
+
     /// Ids of members that were removed, ascending.
     pub fn removed_ids(&self) -> Result<Vec<u64>, PageError> {
         members::removed_ids(&self.trees.store, &self.trees.system)

@@ -158,6 +158,7 @@ impl Losses {
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
+            | Command::MemberJoin { .. }
             | Command::MemberRemove { .. }
             | Command::MemberPromote { .. }
             | Command::MemberUpdate { .. }

@@ -240,6 +240,7 @@ methods! {
         KeyspacesResetRoot: "ResetRoot", Unary, PLAIN, ["keyspaces/reset-root"];
         KeyspacesAccess: "Access", Unary, PLAIN, ["keyspaces/access"];
         KeyspacesUpgrade: "Upgrade", Unary, PLAIN, ["keyspaces/upgrade"];
+        KeyspacesJoin: "Join", Unary, WRITE, ["keyspaces/join"];
     }
     "corestonepb.Cuts" {
         Cut: "Cut", Unary, SURVEY, ["cuts/cut"];

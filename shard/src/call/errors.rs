@@ -129,7 +129,8 @@ const DROP_OF_FIXED_KEYSPACE: Status = Status::fixed(
      back it up and restore it under a new name",
 );
 
-const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
+/// The refusal of a request that needs a higher cluster version.
+pub const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: the request needs a newer cluster version; upgrade every member, then run \
      `corestone ctl cluster upgrade`",
@@ -236,6 +237,13 @@ pub(crate) fn status_of(why: Unavailable) -> Status {
         Unavailable::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
         Unavailable::Unhealthy => status::UNHEALTHY,
         Unavailable::TooManyLearners => status::TOO_MANY_LEARNERS,
+        Unavailable::OtherMemberJoins { member_id } => Status::new(
+            Code::FailedPrecondition,
+            format!(
+                "corestone: no member was added, because member {member_id:x} is still joining; start \
+                 it and wait until `corestone ctl cluster check --wait` succeeds, or remove it"
+            ),
+        ),
         Unavailable::PeerUrlExists => status::PEER_URL_EXISTS,
         Unavailable::TooManyMembers => TOO_MANY_MEMBERS,
         Unavailable::NoKeyspaceUrl => NO_KEYSPACE_URL,

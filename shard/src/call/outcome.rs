@@ -236,6 +236,11 @@ pub enum Unavailable {
     Unhealthy,
     /// The cluster has the maximum number of learners.
     TooManyLearners,
+    /// The cluster has yet to promote the member that was added last.
+    OtherMemberJoins {
+        /// That member.
+        member_id: u64,
+    },
     /// Another member already has one of these peer URLs.
     PeerUrlExists,
     /// The cluster has the maximum number of members.

@@ -63,7 +63,9 @@ impl Call {
                 allocated_bytes(skip_read_on.as_deref().map_or(0, size_of_val))
             }
             Call::MemberChange(
-                MemberChange::Add { peer_urls, .. } | MemberChange::Update { peer_urls, .. },
+                MemberChange::Add { peer_urls, .. }
+                | MemberChange::Join { peer_urls }
+                | MemberChange::Update { peer_urls, .. },
             ) => texts_bytes(peer_urls),
             Call::MemberChange(MemberChange::Remove { .. } | MemberChange::Promote { .. })
             | Call::LeaseKeepAlive { .. }

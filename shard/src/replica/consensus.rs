@@ -51,7 +51,7 @@ impl Replica {
         next_check_us
     }
 
-    /// A jump in time counts as one tick.
+    /// A jump in time counts as one tick, apart from the ticks that `doze.rs` has planned to sleep through.
     #[inline(never)]
     fn on_tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let (cx, consensus) = (&mut self.cx, &mut self.consensus);

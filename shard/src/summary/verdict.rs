@@ -115,7 +115,8 @@ impl<'a> Verdict<'a> {
         })
     }
 
-    fn are_linked(&self, one: u64, other: u64) -> bool {
+    /// Whether neither of two members has reported that it does not reach the other.
+    pub(crate) fn are_linked(&self, one: u64, other: u64) -> bool {
         let misses = |it: &MemberSummary, id, peer| it.id == id && it.unreached.contains(&peer);
         !self.members.iter().any(|it| misses(it, one, other) || misses(it, other, one))
     }
@@ -180,10 +181,13 @@ impl<'a> Verdict<'a> {
             }
         }
         let changing = (1 < self.voter_lists().len()).then(|| "its voters are changing".to_owned());
+        let joining =
+            self.members.iter().filter(|it| it.is_joining && self.group.id == DEFAULT_GROUP);
         let places = places.into_iter();
         places
             .map(|(trouble, at)| format!("{trouble} at {}", at.join(", ")))
             .chain(self.broken_links())
+            .chain(joining.map(|member| format!("{} is joining", name_of_member(member))))
             .chain(changing)
             .collect()
     }
@@ -205,12 +209,9 @@ mod tests {
         let member = |id| MemberSummary {
             id,
             name: format!("m{id}"),
-            is_learner: false,
-            resources: None,
-            unreached: Vec::new(),
-            findings: Vec::new(),
             presence: Presence::Reported.into(),
             groups: vec![group(1, "default"), group(HostedId::new(9, 1).group(), "orders")],
+            ..MemberSummary::default()
         };
         (1..=3).map(member).collect()
     }

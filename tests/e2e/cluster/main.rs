@@ -19,6 +19,7 @@ mod forced;
 mod formats;
 mod full_disk;
 mod hosted;
+mod joining;
 mod keyspace_auth;
 mod keyspace_restore;
 mod keyspaces;

@@ -273,7 +273,9 @@ fn members_that_all_lose_their_files_serve_backups() {
 fn a_member_whose_other_voter_never_started_serves_backups() {
     let mut cluster = start_with_keys(1);
     let url = cluster.candidate().peer_url();
-    Tool::ctl(cluster.member(0)).ok(&format!("member add absent --peer-urls={url}"));
+    let voter = format!(r#"{{"peerURLs":["{url}"]}}"#);
+    let added = http::post(&cluster.client_url(0), "/v3/cluster/member/add", "", &voter).body();
+    assert!(added.contains(&url), "{added}");
     assert_saved_after_deletion(&mut cluster);
 }
 

@@ -1,6 +1,6 @@
 //! Checks the cluster's membership at the end of a simulator run. It must match the changes that
 //! were confirmed to the operator, the simulated client that adds and removes members. All members
-//! must agree on it, and removed members must have exited.
+//! must agree on it, joining members must have been promoted, and removed members must have exited.
 //!
 //! A change with an unknown outcome is accepted whether or not it took effect.
 
@@ -17,6 +17,8 @@ const CHECK: &str = "members";
 pub struct Ledger {
     /// Initial members, and members whose addition was confirmed.
     added: BTreeSet<u64>,
+    /// Those of them that the cluster must promote by itself.
+    joined: BTreeSet<u64>,
     /// Members whose removal was confirmed.
     removed: BTreeSet<u64>,
     /// Members whose removal has an unknown outcome.
@@ -45,6 +47,17 @@ impl Ledger {
     /// Records a confirmed addition.
     pub fn on_added(&mut self, id: u64) {
         assert!(self.added.insert(id), "member {id:x} was added twice");
+    }
+
+    /// Records the confirmed addition of a joining member.
+    pub fn on_joined(&mut self, id: u64) {
+        self.on_added(id);
+        self.joined.insert(id);
+    }
+
+    /// Whether a member was added as a joining one.
+    pub fn has_joined(&self, id: u64) -> bool {
+        self.joined.contains(&id)
     }
 
     /// Records a confirmed removal.
@@ -107,6 +120,9 @@ impl Ledger {
         if let Some(id) = present.intersection(&self.removed).next() {
             return violation(format!("member {id:x} was removed and is still there"));
         }
+        if let Some(id) = first.learners.iter().find(|id| self.has_joined(**id)) {
+            return violation(format!("member {id:x} is still joining"));
+        }
         let is_lost = |id: &&u64| {
             !present.contains(id) && !self.removed.contains(id) && !self.maybe_removed.contains(id)
         };
@@ -162,6 +178,11 @@ mod tests {
         assert!(violation(&with(&[1, 4]), &[view(3, &[1, 3])]).contains("runs"));
         assert!(violation(&[view(1, &[1, 4]), view(4, &[1, 2, 4])], &[]).contains("knows other"));
         assert!(violation(&[view(1, &[1, 4])], &[]).contains("run as such"));
+        let mut grown = Ledger::new(&[1]);
+        grown.on_joined(2);
+        grown.check(&with(&[1, 2]), &[]).expect("2 was promoted");
+        let unpromoted = [1, 2].map(|id| View { id, voters: vec![1], learners: vec![2] });
+        assert!(grown.check(&unpromoted, &[]).unwrap_err().what.contains("still joining"));
         let mut open = ledger();
         open.on_addition_unknown();
         open.check(&with(&[1, 4, 5]), &[]).expect("an addition with an unknown outcome");

@@ -1,6 +1,9 @@
 //! A simulated operator that changes the cluster's membership. It repeatedly fetches the member
 //! list and requests one change: an addition, removal, promotion or leadership transfer.
 //!
+//! Many of its learners are *joining* members, which the cluster must promote by itself. Some of those get a
+//! wrong URL, so they never start, and the operator removes them again.
+//!
 //! The operator can also have the simulator wipe a member's data directory, as if its disk were
 //! lost.
 //!
@@ -16,8 +19,12 @@
 
 use api::Member;
 use api::wire::{Answer, ClusterRequest, Message};
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::JoinRequest;
+use net::etcd::proto::etcdserverpb::MemberAddResponse;
 use shard::input::ListenerKind;
 
+use super::grpc::slow_call::SlowCall;
 use super::peer_port;
 use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::check::members::Ledger;
@@ -31,15 +38,29 @@ use crate::world::process::peer_url;
 /// A request that the operator can send.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
-    List { is_linearizable: bool },
-    Add { host: usize, is_learner: bool },
-    Remove { id: u64 },
-    Promote { id: u64 },
-    Move { to: u64 },
+    List {
+        is_linearizable: bool,
+    },
+    Add {
+        host: usize,
+        is_learner: bool,
+    },
+    /// Adds a joining member. Without a host, its URL is wrong.
+    Join {
+        host: Option<usize>,
+    },
+    Remove {
+        id: u64,
+    },
+    Promote {
+        id: u64,
+    },
+    Move {
+        to: u64,
+    },
 }
 
 /// A client that adds, removes and promotes members.
-#[derive(Debug)]
 pub struct Operator {
     random: Random,
     churn: Churn,
@@ -59,6 +80,8 @@ pub struct Operator {
     uncertain_host: Option<usize>,
     /// A query to a peer port: the response bytes so far, and the time at which it began.
     peer_query: Option<(Vec<u8>, u64)>,
+    /// The gRPC call of a pending `Join`, which has a connection of its own.
+    join_call: Option<SlowCall>,
     /// A new cluster was forced, so the operator makes no more changes.
     is_retired: bool,
     /// The changes requested so far and their known outcomes.
@@ -80,6 +103,7 @@ impl Operator {
             next_host: initial_ids.len(),
             uncertain_host: None,
             peer_query: None,
+            join_call: None,
             is_retired: false,
             ledger: Ledger::new(initial_ids),
         }
@@ -106,8 +130,10 @@ impl Operator {
         context
             .trace
             .log(Level::Faults, context.now_us, || format!("the operator sends {operation:?}"));
+        self.pending = Some((operation, context.now_us));
         let url;
         let request = match operation {
+            Operation::Join { host } => return self.begin_join(host, context, requests),
             Operation::List { is_linearizable } => ClusterRequest::MemberList { is_linearizable },
             Operation::Add { host, is_learner } => {
                 url = peer_url(host);
@@ -119,7 +145,49 @@ impl Operator {
         };
         self.connection.protocol().request(&request).expect("it is small");
         self.connection.flush(requests);
-        self.pending = Some((operation, context.now_us));
+    }
+
+    fn begin_join(
+        &mut self,
+        host: Option<usize>,
+        context: &Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
+        let mut call = SlowCall::new(Method::KeyspacesJoin);
+        call.send(&JoinRequest { peer_urls: vec![host.map_or(WRONG_URL.to_owned(), peer_url)] });
+        self.join_call = Some(call);
+        self.connection.hang_up(requests);
+        let member = context.random_member(&mut self.random);
+        requests.push(WorldRequest::Connect(member, ListenerKind::Client));
+    }
+
+    fn on_join_bytes(
+        &mut self,
+        bytes: &[u8],
+        context: &mut Context<'_>,
+        requests: &mut Vec<WorldRequest>,
+    ) {
+        let Some(call) = &mut self.join_call else { return };
+        let response = call.feed::<MemberAddResponse>(bytes).pop();
+        if let Some(added) = response.and_then(|response| response.member) {
+            context.coverage.add(match added.peer_urls == [WRONG_URL] {
+                true => Counter::AbsentMemberJoined,
+                false => Counter::MemberJoined,
+            });
+            self.ledger.on_joined(added.id);
+            // The next list starts the member.
+            self.pending = None;
+        } else if let Some(Err(message)) = &call.end {
+            context.trace.log(Level::Faults, context.now_us, || format!("got {message:?}"));
+            let is_too_early = JOIN_REFUSALS.iter().any(|start| message.starts_with(start));
+            if is_too_early || REFUSALS.contains(&message.as_str()) {
+                context.coverage.add(Counter::ChangeRefused);
+                self.pending = None;
+            }
+        } else {
+            return;
+        }
+        self.disconnect(context, requests);
     }
 
     /// Fetches the member list or, if it is fresh, requests one change based on it.
@@ -149,11 +217,10 @@ impl Operator {
         if let Some(id) = self.wiped {
             return Some(Operation::Remove { id });
         }
-        let learner = list.iter().find(|member| member.is_learner);
-        if let Some(learner) = learner
+        if let Some(finish) = self.finish_learner(list)
             && self.random.chance(500)
         {
-            return Some(Operation::Promote { id: learner.id });
+            return Some(finish);
         }
         let any = self.random.pick(list).id;
         let voters = list.iter().filter(|member| !member.is_learner).count();
@@ -176,13 +243,22 @@ impl Operator {
         !self.ledger.has_unknown_removals() && !self.ledger.is_stale(list)
     }
 
-    /// The next change needed before the run can end: remove a wiped member or promote a learner.
+    /// The next change needed before the run can end: remove a wiped member, or deal with a learner.
     fn draw_cleanup(&mut self, list: &[Member]) -> Option<Operation> {
         if let Some(id) = self.wiped {
             return Some(Operation::Remove { id });
         }
-        let learner = list.iter().find(|member| member.is_learner)?;
-        Some(Operation::Promote { id: learner.id })
+        self.finish_learner(list)
+    }
+
+    /// Removes a learner that cannot start, or promotes one that is not known to be joining.
+    fn finish_learner(&self, list: &[Member]) -> Option<Operation> {
+        list.iter().filter(|member| member.is_learner).find_map(
+            |&Member { id, ref peer_urls, .. }| match *peer_urls == [WRONG_URL] {
+                true => Some(Operation::Remove { id }),
+                false => (!self.ledger.has_joined(id)).then_some(Operation::Promote { id }),
+            },
+        )
     }
 
     fn addition(&mut self) -> Operation {
@@ -190,7 +266,12 @@ impl Operator {
             self.next_host += 1;
             self.next_host - 1
         });
-        Operation::Add { host, is_learner: self.random.chance(500) }
+        match self.random.between(0, 12) {
+            0..5 => Operation::Add { host, is_learner: false },
+            5..8 => Operation::Add { host, is_learner: true },
+            8 => Operation::Join { host: None },
+            _ => Operation::Join { host: Some(host) },
+        }
     }
 
     fn schedule_next(&mut self, now_us: u64) {
@@ -210,7 +291,7 @@ impl Operator {
             (Operation::List { .. }, Answer::MemberList(members)) => {
                 self.next_us = context.now_us + self.random.between(0, 20_000);
                 self.resolve_uncertain_host(&members);
-                requests.push(WorldRequest::Enroll(members.clone()));
+                requests.push(enroll(&members));
                 self.list = members;
                 return;
             }
@@ -237,7 +318,7 @@ impl Operator {
             (operation, response) => panic!("{response:?} is not a response to {operation:?}"),
         };
         self.ledger.assert_current(&members);
-        requests.push(WorldRequest::Enroll(members));
+        requests.push(enroll(&members));
         self.schedule_next(context.now_us);
     }
 
@@ -272,6 +353,7 @@ impl Operator {
                 self.uncertain_host = Some(host);
                 self.ledger.on_addition_unknown();
             }
+            Operation::Join { .. } => self.ledger.on_addition_unknown(),
             Operation::Remove { id } => self.ledger.on_removal_unknown(id),
             _ => {}
         }
@@ -283,6 +365,7 @@ impl Operator {
         }
         self.list.clear();
         self.peer_query = None;
+        self.join_call = None;
         self.connection.hang_up(requests);
         requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
@@ -317,7 +400,7 @@ impl Operator {
             context.trace.log(Level::Faults, context.now_us, || format!("got {members:?}"));
             context.coverage.add(Counter::PeerPortQueried);
             self.resolve_uncertain_host(&members);
-            requests.push(WorldRequest::Enroll(members));
+            requests.push(enroll(&members));
             self.disconnect(context, requests);
         }
     }
@@ -348,6 +431,9 @@ impl Client for Operator {
             }
             return;
         }
+        if self.join_call.is_some() {
+            return;
+        }
         if self.connection.is_disconnected() {
             let is_in_doubt = context.phase == Phase::Calm && self.uncertain_host.is_some();
             if is_in_doubt && self.random.chance(300) {
@@ -375,6 +461,9 @@ impl Client for Operator {
         if self.peer_query.is_some() {
             return requests.push(WorldRequest::Send(peer_port::REQUEST.to_vec()));
         }
+        if let Some(call) = &mut self.join_call {
+            return requests.push(WorldRequest::Send(call.read_on()));
+        }
         self.connection.on_connected(number, requests);
     }
 
@@ -389,6 +478,9 @@ impl Client for Operator {
         }
         if self.peer_query.is_some() {
             return self.on_peer_response(bytes, context, requests);
+        }
+        if self.join_call.is_some() {
+            return self.on_join_bytes(bytes, context, requests);
         }
         let mut results = Vec::new();
         let mut is_over = false;
@@ -421,12 +513,22 @@ impl Client for Operator {
             self.record_unknown(operation);
         }
         self.list.clear();
-        self.peer_query = None;
+        (self.peer_query, self.join_call) = (None, None);
         self.connection.on_broken();
         requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 }
 
+/// Has the simulator start the members of a list that can start.
+fn enroll(members: &[Member]) -> WorldRequest {
+    WorldRequest::Enroll(members.iter().filter(|it| it.peer_urls != [WRONG_URL]).cloned().collect())
+}
+
+/// No member listens here.
+const WRONG_URL: &str = "http://mistyped:2380";
+/// How the refusals begin that only a `Join` gets.
+const JOIN_REFUSALS: [&str; 2] =
+    ["corestone: no member was added", "corestone: the request needs a newer cluster version"];
 const NOT_FOUND: &str = "etcdserver: member not found";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// The errors with which etcd may refuse a change, and one that only corestone gives. They are

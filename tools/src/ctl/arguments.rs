@@ -403,6 +403,9 @@ pub(super) enum MemberCommand {
         consistency: String,
     },
     /// Add a member and print the environment variables to start it with
+    ///
+    /// It is a learner until it has caught up, and the cluster then promotes it. Under the name etcdctl, it
+    /// votes at once.
     Add {
         /// The new member's name
         #[arg(num_args = 0.., value_name = "NAME")]
@@ -410,7 +413,7 @@ pub(super) enum MemberCommand {
         /// The new member's peer URLs, separated by commas
         #[arg(long, default_value = "")]
         peer_urls: String,
-        /// Add it as a learner, which does not vote until it is promoted
+        /// Keep it a learner, which does not vote, until `member promote`
         #[arg(long)]
         learner: bool,
     },

@@ -1,6 +1,8 @@
 //! The `corestone ctl member` and `corestone ctl move-leader` commands.
 
-use corestone_client::{Client, ClusterMember, MemberAdded, Response};
+pub(super) mod addition;
+
+use corestone_client::{Client, ClusterMember, Response};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
@@ -9,8 +11,6 @@ use super::arguments::MemberCommand;
 use super::connection::{connect, connect_to_first_shard, with_endpoint, without_keyspace};
 use super::invocation::Invocation;
 use super::output::members;
-use super::printer::Format;
-use super::quoted::quote;
 use crate::common::failure::{Cause, EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
 pub(super) async fn run(command: MemberCommand, ctl: &Invocation) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn run(command: MemberCommand, ctl: &Invocation) -> Result<(), 
             printer.show_response(&client.member_list_with(is_linearizable).await?)
         }
         MemberCommand::Add { words, peer_urls, learner } => {
-            add(&words, &peer_urls, learner, ctl).await
+            addition::run(&words, &peer_urls, learner, ctl).await
         }
         MemberCommand::Remove { words } => {
             change(&words, "removed from", ctl, async |it, id| Ok(it.member_remove(id).await?))
@@ -57,47 +57,6 @@ async fn change(
     let id = member_id(words)?;
     let Response { header, body } = call(connect(without_keyspace(&options))?, id).await?;
     printer.show_at(header, &(id, done, body), None)
-}
-
-/// Adds a member. The simple format also prints the settings to start it with.
-async fn add(
-    words: &[String],
-    peer_urls: &str,
-    is_learner: bool,
-    ctl: &Invocation,
-) -> Result<(), Failure> {
-    let (options, printer) = ctl.start(members::ADD).await?;
-    let name = match words {
-        [] => return Err(Failure::new(EXIT_BAD_ARGUMENTS, "member name not provided")),
-        [name] => name,
-        _ => return Err(Failure::new(EXIT_BAD_ARGUMENTS, "too many arguments")),
-    };
-    let added =
-        connect(without_keyspace(&options))?.member_add(&split(peer_urls)?, is_learner).await?;
-    printer.show_at(added.header, &(added.body.clone(), is_learner), None)?;
-    if printer.format == Format::Simple {
-        for line in environment(name, peer_urls, &added.body) {
-            printer.show_line(&line)?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns the lines that give the new member's settings as environment variables.
-fn environment(name: &str, peer_urls: &str, added: &MemberAdded) -> [String; 5] {
-    let mut cluster = Vec::new();
-    for member in &added.members {
-        let name = if member.id == added.id { name } else { &member.name };
-        cluster.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
-    }
-    let quoted = |text: &str| quote(text.as_bytes());
-    [
-        String::new(),
-        format!("ETCD_NAME={}", quoted(name)),
-        format!("ETCD_INITIAL_CLUSTER={}", quoted(&cluster.join(","))),
-        format!("ETCD_INITIAL_ADVERTISE_PEER_URLS={}", quoted(peer_urls)),
-        "ETCD_INITIAL_CLUSTER_STATE=\"existing\"".to_owned(),
-    ]
 }
 
 /// Finds the leader among the endpoints and requests a leadership transfer from it.

@@ -174,6 +174,7 @@ impl Engine {
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
+            | Command::MemberJoin { .. }
             | Command::MemberRemove { .. }
             | Command::MemberPromote { .. }
             | Command::MemberUpdate { .. } => {
@@ -452,6 +453,9 @@ impl Engine {
             }
             Command::MemberAdd { member_id, peer_urls, is_learner } => {
                 members::add(store, system, *member_id, peer_urls, *is_learner)?
+            }
+            Command::MemberJoin { member_id, peer_urls } => {
+                members::join(store, system, *member_id, peer_urls)?
             }
             Command::MemberRemove { member_id } => members::remove(store, system, *member_id)?,
             Command::MemberPromote { member_id } => members::promote(store, system, *member_id)?,

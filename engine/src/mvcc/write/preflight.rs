@@ -93,6 +93,7 @@ impl Preflight {
             | Command::MembersBootstrap { .. }
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
+            | Command::MemberJoin { .. }
             | Command::MemberRemove { .. }
             | Command::MemberPromote { .. }
             | Command::MemberUpdate { .. }

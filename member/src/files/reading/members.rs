@@ -60,7 +60,8 @@ fn change(members: &mut BTreeMap<u64, KnownMember>, command: &Command<'_>) {
             members.extend(initial_members.iter().map(initial));
         }
         Command::MembersReset(only) => *members = BTreeMap::from([initial(only)]),
-        Command::MemberAdd { member_id, peer_urls, .. } => {
+        Command::MemberAdd { member_id, peer_urls, .. }
+        | Command::MemberJoin { member_id, peer_urls } => {
             members.extend([known(*member_id, "", peer_urls)]);
         }
         Command::MemberRemove { member_id } => drop(members.remove(member_id)),

@@ -59,6 +59,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::MembersBootstrap { .. }
         | Command::MemberPublish { .. }
         | Command::MemberAdd { .. }
+        | Command::MemberJoin { .. }
         | Command::MemberRemove { .. }
         | Command::MemberPromote { .. }
         | Command::MemberUpdate { .. }

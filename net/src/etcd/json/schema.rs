@@ -685,6 +685,8 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 6, name: "resources", json_name: "resources", kind: Kind::Message(&CORESTONEPB_MEMBERRESOURCES), is_repeated: false, union: None },
     Field { number: 7, name: "unreached", json_name: "unreached", kind: Kind::Uint64, is_repeated: true, union: None },
     Field { number: 9, name: "findings", json_name: "findings", kind: Kind::Message(&CORESTONEPB_FINDING), is_repeated: true, union: None },
+    Field { number: 10, name: "is_joining", json_name: "isJoining", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 11, name: "unlisted_peer_urls", json_name: "unlistedPeerUrls", kind: Kind::String, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), ] };
 pub(super) static CORESTONEPB_FINDING: Message = Message { fields: &[
@@ -813,6 +815,9 @@ pub(super) static CORESTONEPB_UPGRADEREQUEST: Message = Message { fields: &[
     Field { number: 2, name: "inherit_root", json_name: "inheritRoot", kind: Kind::String, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_UPGRADERESPONSE: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_JOINREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "peer_urls", json_name: "peerUrls", kind: Kind::String, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_CUTREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
@@ -977,6 +982,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Keyspaces/ResetRoot", request: &CORESTONEPB_RESETROOTREQUEST, response: &CORESTONEPB_RESETROOTRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Access", request: &CORESTONEPB_ACCESSREQUEST, response: &CORESTONEPB_ACCESSRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Upgrade", request: &CORESTONEPB_UPGRADEREQUEST, response: &CORESTONEPB_UPGRADERESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Join", request: &CORESTONEPB_JOINREQUEST, response: &ETCDSERVERPB_MEMBERADDRESPONSE },
     MethodMessages { path: "/corestonepb.Cuts/Cut", request: &CORESTONEPB_CUTREQUEST, response: &CORESTONEPB_CUTRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Add", request: &CORESTONEPB_ADDREQUEST, response: &CORESTONEPB_ADDRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Append", request: &CORESTONEPB_APPENDREQUEST, response: &CORESTONEPB_APPENDRESPONSE },

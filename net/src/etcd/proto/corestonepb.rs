@@ -407,6 +407,10 @@ pub struct MemberSummary {
     pub unreached: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, repeated, tag = "9")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
+    #[prost(bool, tag = "10")]
+    pub is_joining: bool,
+    #[prost(string, repeated, tag = "11")]
+    pub unlisted_peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `MemberSummary`.
 pub mod member_summary {
@@ -925,6 +929,11 @@ pub struct UpgradeRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpgradeResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutRequest {
     #[prost(uint64, tag = "1")]

@@ -305,6 +305,9 @@ fn of_member_change(change: &MemberChange) -> AuditLine {
         MemberChange::Add { peer_urls, is_learner } => {
             line("member-add", [urls(peer_urls), ("learner", json!(is_learner))])
         }
+        MemberChange::Join { peer_urls } => {
+            line("member-add", [urls(peer_urls), ("joining", json!(true))])
+        }
         MemberChange::Remove { id } => line("member-remove", [member(id)]),
         MemberChange::Update { id, peer_urls } => {
             line("member-update", [member(id), urls(peer_urls)])

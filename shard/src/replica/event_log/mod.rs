@@ -26,7 +26,7 @@ use super::state::members::Members;
 use super::state::step::Step;
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
-use crate::log_fields::{hex_id, text};
+use crate::log_fields::{hex_id, text, url_list};
 use crate::log_limiter::LogLimiter;
 
 /// The limit on lines about changes. It is high because they serve as an audit trail, and a script
@@ -69,6 +69,28 @@ fn member_lines(config: &Config, before: &[Member], after: &[Member]) -> Vec<Lin
     lines.map(|line| Line { level: routine_level(config), ..line }).collect()
 }
 
+/// Warns of flags that disagree with the member list. They do no harm until the next member is added.
+fn warn_of_settings(cx: &Context, fx: &mut Effects) {
+    let (own, members) = (cx.config.member_id, cx.members.list());
+    if let urls @ [_, ..] = cx.unlisted_peer_urls() {
+        let stored = members.iter().filter(|it| it.id == own).flat_map(|it| it.peer_urls.clone());
+        let message = "the member list has other peer URLs for this member than its flags, and a new \
+                       member would use those of the list; to store the flags' URLs, run `corestone ctl \
+                       member update ID --peer-urls=URLS`";
+        let fields = vec![
+            ("member-id", hex_id(own)),
+            ("stored-peer-urls", url_list(&Vec::from_iter(stored))),
+            ("advertised-peer-urls", url_list(urls)),
+        ];
+        fx.warn(message, fields);
+    }
+    if let Some(other) = members.iter().find(|it| it.id != own && it.name == cx.config.name) {
+        let message = "another member has this member's name, so commands and metrics cannot \
+                       distinguish them; restart one of them with a --name of its own";
+        fx.warn(message, vec![("name", text(&other.name)), ("other-member-id", hex_id(other.id))]);
+    }
+}
+
 /// What the replica remembers in order to log its events.
 #[derive(Debug)]
 pub(super) struct EventLog {
@@ -108,6 +130,9 @@ impl EventLog {
             "published this member and its addresses".to_owned(),
             fields,
         );
+        if !cx.config.follows_default() {
+            warn_of_settings(cx, fx);
+        }
         for alarm in cx.engine.alarms() {
             fx.warn("an alarm is still raised", changes::raised_alarm_fields(*alarm, &cx.engine));
         }

@@ -17,6 +17,11 @@ use crate::replica::state::identity::Identity;
 use crate::replica::write::member_change;
 use crate::summary::verdict::{Verdict, judge, name_of};
 
+/// Whether the promotion of `learner` must wait until it has caught up in `group`.
+pub(super) fn waits_for(group: &Verdict<'_>, learner: u64, is_strict: bool) -> bool {
+    !group.current.contains(&learner) && (is_strict || group.is_available())
+}
+
 impl Replica {
     pub(in crate::replica) fn change_members(&mut self, origin: Origin, change: MemberChange) {
         let cx = &mut self.cx;
@@ -26,7 +31,7 @@ impl Replica {
             MemberChange::Promote { .. } => true,
             MemberChange::Add { is_learner, .. } => is_strict && !is_learner,
             MemberChange::Remove { id } => is_strict && cx.members.reach.works(id),
-            MemberChange::Update { .. } => false,
+            MemberChange::Join { .. } | MemberChange::Update { .. } => false,
         };
         if concerns_groups
             && 0 < cx.summary.others_count()
@@ -62,13 +67,13 @@ impl Replica {
             MemberChange::Promote { id } => {
                 let is_learner =
                     !is_informed || members.iter().any(|it| it.id == id && it.is_learner);
-                is_learner && !group.current.contains(&id) && (is_strict || group.is_available())
+                is_learner && waits_for(group, id, is_strict)
             }
             MemberChange::Add { .. } => !group.is_available(),
             MemberChange::Remove { id } => {
                 group.current.contains(&id) && !group.survives_removal_of(id)
             }
-            MemberChange::Update { .. } => false,
+            MemberChange::Join { .. } | MemberChange::Update { .. } => false,
         };
         let verdicts = judge(members);
         let Some(verdict) = verdicts.iter().skip(1).find(objects) else {

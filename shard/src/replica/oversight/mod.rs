@@ -2,7 +2,7 @@
 //! (`state.rs`). The default keyspace's also serves the calls that concern all groups: surveys
 //! (`survey.rs`), the membership changes that need one (`changes.rs`), the changes of authentication that
 //! reach other groups (`protection.rs`), disarming any group's alarm, and the operator's other calls about one
-//! group (`operator.rs`).
+//! group (`operator.rs`). It promotes joining members too (`joining.rs`).
 //!
 //! Invariants:
 //! - Every call that waits here has a deadline, and their number is bounded.
@@ -11,6 +11,7 @@
 //! Source: docs/design/keyspaces.md.
 
 mod changes;
+mod joining;
 mod operator;
 mod protection;
 mod state;
@@ -20,6 +21,7 @@ use std::collections::BTreeMap;
 
 use api::{AlarmAction, AlarmType, Command, Reject, Response};
 use engine::auth::ROOT;
+use joining::Joining;
 use net::etcd::proto::corestonepb::{DisarmRequest, GroupSummary, SummaryResponse};
 use survey::{Requester, Surveys};
 
@@ -55,6 +57,7 @@ pub(super) struct Oversight {
     start_wait: Option<StartWait>,
     surveys: Surveys,
     checkups: Checkups,
+    joining: Joining,
     /// The callers of the promotions that other groups have yet to follow, with deadlines, by member.
     promotions: BTreeMap<u64, (Origin, u64)>,
     /// The responses that wait until the other groups have followed a change of authentication, with deadlines.
@@ -135,7 +138,7 @@ impl Replica {
         cx.summary.add_created(&cx.config, cx.engine.keyspaces());
         let omitted = if is_root(cx, identity) { 0 } else { cx.summary.others_count() };
         let groups = cx.summary.groups_in(0).take(1 + cx.summary.others_count() - omitted);
-        let mut own = survey::own_summary(&cx.config, &cx.members, groups.collect());
+        let mut own = survey::own_summary(cx, groups.collect());
         if is_root(cx, identity) {
             own.resources = Some(survey::resources(cx));
         }
@@ -231,14 +234,19 @@ impl Replica {
     #[cold]
     #[inline(never)]
     fn oversee(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
+        let next_promotion_us = self.look_for_promotion();
         let Oversight { surveys, checkups, .. } = &mut self.oversight;
-        for (origin, change, members) in surveys.run(&mut self.cx, checkups, peers) {
-            match change {
-                Some(change) => self.on_change_surveyed(origin, &change, &members, fx),
-                None => {
+        for (requester, members) in surveys.run(&mut self.cx, checkups, peers) {
+            match requester {
+                Requester::Client(origin, Some(change)) => {
+                    self.on_change_surveyed(origin, &change, &members, fx)
+                }
+                Requester::Client(origin, None) => {
                     let summary = SummaryResponse { members, omitted_groups: 0 };
                     respond_with_summary(&mut self.cx, origin, summary);
                 }
+                Requester::Promotion => self.on_promotion_surveyed(&members),
+                Requester::Peer(..) => unreachable!("the survey has responded to it"),
             }
         }
         self.release_promotions();
@@ -250,7 +258,7 @@ impl Replica {
         }
         let deadlines = promotions.values().chain(passed.values()).map(|(_, at_us)| *at_us);
         let deadlines = deadlines.chain(unfollowed.first().map(|(.., at_us)| *at_us));
-        *next_us = deadlines.chain(surveys.next_deadline_us()).min().unwrap_or(u64::MAX);
+        *next_us = deadlines.chain(surveys.next_deadline_us()).fold(next_promotion_us, u64::min);
         if cx.stage() != Stage::Stopping {
             let now_us = cx.step.now_us();
             let own = Origin::of_replica(&cx.config, 0);

@@ -15,14 +15,12 @@ use net::peer::PeerMessage;
 
 use crate::call::{MemberChange, Origin, Unavailable};
 use crate::checkup::Checkups;
-use crate::config::Config;
 use crate::ids::ConnectionId;
 use crate::lone_member::FREE_SHARE_MAX;
 use crate::memory::Pool;
 use crate::peers::GroupPeers;
 use crate::replica::state::cancel::Canceled;
 use crate::replica::state::context::Context;
-use crate::replica::state::members::Members;
 
 /// How long a member waits for its groups' reads, and for its checkup.
 const READS_WAIT_US: u64 = 1_500_000;
@@ -36,6 +34,8 @@ const SURVEYS_MAX: usize = 16;
 pub(super) enum Requester {
     /// A client, for all members' summaries or for a change that they must allow.
     Client(Origin, Option<MemberChange>),
+    /// This leader, which has at most one such survey, for the promotion of a joining member.
+    Promotion,
     /// Another member, for this member's summary.
     Peer(ConnectionId, u64),
 }
@@ -106,24 +106,20 @@ impl Surveys {
         }
     }
 
-    /// Responds to the other members, and returns the clients' surveys that have ended.
+    /// Responds to the other members, and returns the other surveys that have ended.
     pub fn run(
         &mut self,
         cx: &mut Context,
         checkups: &mut Checkups,
         peers: &mut GroupPeers<'_>,
-    ) -> Vec<(Origin, Option<MemberChange>, Vec<MemberSummary>)> {
+    ) -> Vec<(Requester, Vec<MemberSummary>)> {
         if !self.0.is_empty() {
             cx.summary.add_created(&cx.config, cx.engine.keyspaces());
         }
         let ended: Vec<_> =
             self.0.extract_if(.., |survey| survey.advance(cx, checkups, peers)).collect();
         let finish = |Survey { requester, own, mut others, .. }| {
-            let own = own_summary(
-                &cx.config,
-                &cx.members,
-                own.expect("a survey ends after this member's part"),
-            );
+            let own = own_summary(cx, own.expect("a survey ends after this member's part"));
             let findings = checkups.findings().to_vec();
             let own = MemberSummary { resources: Some(resources(cx)), findings, ..own };
             match requester {
@@ -134,15 +130,16 @@ impl Surveys {
                     let _ = peers.send_on(connection, &message);
                     None
                 }
-                Requester::Client(origin, change) => {
+                Requester::Client(..) | Requester::Promotion => {
                     let listed = cx.members.list().iter().filter(|it| it.id != cx.config.member_id);
                     let others = listed.map(|member| MemberSummary {
                         id: member.id,
                         name: member.name.clone(),
                         is_learner: member.is_learner,
+                        is_joining: cx.members.joining_ids().contains(&member.id),
                         ..others.remove(&member.id).flatten().unwrap_or_default()
                     });
-                    Some((origin, change, std::iter::once(own).chain(others).collect()))
+                    Some((requester, std::iter::once(own).chain(others).collect()))
                 }
             }
         };
@@ -158,7 +155,7 @@ impl Survey {
         checkups: &mut Checkups,
         peers: &mut GroupPeers<'_>,
     ) -> bool {
-        if let Requester::Client(..) = self.requester {
+        if !matches!(self.requester, Requester::Peer(..)) {
             let request = PeerMessage::SummaryRequest { sequence: self.round };
             for member in cx.members.reach.working().filter(|id| cx.members.contains(*id)) {
                 self.others.entry(member).or_insert_with(|| {
@@ -190,15 +187,14 @@ pub(super) fn resources(cx: &Context) -> MemberResources {
     MemberResources { stores: Some(stores), ..member.plan().into() }
 }
 
-pub(super) fn own_summary(
-    config: &Config,
-    members: &Members,
-    groups: Vec<GroupSummary>,
-) -> MemberSummary {
+pub(super) fn own_summary(cx: &Context, groups: Vec<GroupSummary>) -> MemberSummary {
+    let (config, members) = (&cx.config, &cx.members);
     MemberSummary {
         id: config.member_id,
         name: config.name.clone(),
         is_learner: members.is_learner(),
+        is_joining: members.joining_ids().contains(&config.member_id),
+        unlisted_peer_urls: cx.unlisted_peer_urls().to_vec(),
         presence: Presence::Reported.into(),
         groups,
         resources: None,

@@ -214,6 +214,17 @@ impl Context {
         self.stage == Stage::Serving && self.keeps_leases()
     }
 
+    /// The peer URLs that the operator has given the only voter, if the member list has none of them. A new
+    /// member would look for it at the old ones. With other voters, `membership/possible_copy.rs` reports this.
+    pub fn unlisted_peer_urls(&self) -> &[String] {
+        let advertised = &self.config.peer_urls;
+        let own = self.members.list().iter().find(|it| it.id == self.config.member_id);
+        let is_listed =
+            own.is_none_or(|it| it.peer_urls.iter().any(|url| advertised.contains(url)));
+        let is_named = self.config.raft.forces_peer_urls;
+        if is_named && !is_listed && !self.has_other_voter() { advertised } else { &[] }
+    }
+
     /// Whether an entry for which `matches` holds may be in the log and not yet applied.
     pub fn may_apply_soon(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
         let (first, mut entries) = (raft::Index(self.engine.applied_index() + 1), Vec::new());

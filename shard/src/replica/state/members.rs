@@ -29,6 +29,8 @@ pub(crate) struct Members {
     /// Empty until the initial members are applied.
     list: Vec<Member>,
     is_learner: bool,
+    /// The learners that the leader is to promote.
+    joining_ids: Vec<u64>,
     removed_ids: Vec<u64>,
     pub reach: Reach,
     /// The leader priority that each peer last stated, unless it is 0.
@@ -67,6 +69,10 @@ impl Members {
     pub fn load(&mut self, engine: &Engine, own: u64) -> Result<(), PageError> {
         self.list = engine.members()?;
         self.is_learner = self.list.iter().any(|member| member.id == own && member.is_learner);
+        self.joining_ids.clear();
+        for member in &self.list {
+            self.joining_ids.extend(engine.is_joining(member.id)?.then_some(member.id));
+        }
         self.removed_ids = engine.removed_ids()?;
         (self.are_peers_behind, self.are_keyspaces_behind) = (true, true);
         Ok(())
@@ -91,6 +97,10 @@ impl Members {
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.is_learner
+    }
+
+    pub fn joining_ids(&self) -> &[u64] {
+        &self.joining_ids
     }
 
     pub fn removed_ids(&self) -> &[u64] {

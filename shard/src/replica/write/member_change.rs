@@ -48,6 +48,11 @@ pub(crate) fn prepare(
             let command = Command::MemberAdd { member_id: added_id, peer_urls, is_learner };
             (command, MemberChangeKind::Added { id: added_id })
         }
+        MemberChange::Join { ref peer_urls } => {
+            let peer_urls = peer_urls.iter().map(String::as_str).collect();
+            let command = Command::MemberJoin { member_id: added_id, peer_urls };
+            (command, MemberChangeKind::Added { id: added_id })
+        }
         MemberChange::Update { id, ref peer_urls } => {
             let peer_urls = peer_urls.iter().map(String::as_str).collect();
             (Command::MemberUpdate { member_id: id, peer_urls }, MemberChangeKind::Updated)
@@ -59,6 +64,9 @@ pub(crate) fn prepare(
             (Command::MemberPromote { member_id: id }, MemberChangeKind::Promoted { id })
         }
     };
+    if cx.engine.cluster_version() < command.first_version() {
+        return Err(Unavailable::ClusterVersionTooOld);
+    }
     Ok((encoded(&command), ProposalClass::Members(kind)))
 }
 
@@ -78,17 +86,20 @@ pub(crate) fn check(cx: &Context, change: &MemberChange) -> Result<(), Unavailab
     if cx.config.raft.is_strict_reconfig {
         check_quorum(&cx.config, &cx.members, cx.step.now_us(), change)?;
     }
-    if let MemberChange::Add { peer_urls, is_learner: true } = change
-        && cx.config.raft.learners_max <= cx.members.learners_count()
-    {
-        // A client that retries after a lost response recognises its first attempt by this error.
-        let has_url = |member: &Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
-        return Err(match cx.members.list().iter().any(has_url) {
-            true => Unavailable::PeerUrlExists,
-            false => Unavailable::TooManyLearners,
-        });
-    }
-    Ok(())
+    let (peer_urls, refusal) = match (change, cx.members.joining_ids()) {
+        (MemberChange::Add { peer_urls, is_learner: true }, _)
+            if cx.config.raft.learners_max <= cx.members.learners_count() =>
+        {
+            (peer_urls, Unavailable::TooManyLearners)
+        }
+        (MemberChange::Join { peer_urls }, &[member_id, ..]) => {
+            (peer_urls, Unavailable::OtherMemberJoins { member_id })
+        }
+        _ => return Ok(()),
+    };
+    // A client that retries after a lost response recognises its first attempt by this error.
+    let has_url = |member: &Member| member.peer_urls.iter().any(|url| peer_urls.contains(url));
+    Err(if cx.members.list().iter().any(has_url) { Unavailable::PeerUrlExists } else { refusal })
 }
 
 /// The checks of `--strict-reconfig-check`: the group must keep a quorum after the change.
@@ -105,10 +116,11 @@ fn check_quorum(
         reachable.filter(|id| is_reachable(config, members, now_us, *id)).collect();
     let reachable_count = reachable.len();
     match change {
-        MemberChange::Add { is_learner, .. } => {
+        MemberChange::Add { .. } | MemberChange::Join { .. } => {
+            let is_voter = matches!(change, MemberChange::Add { is_learner: false, .. });
             let grown = voters_count + 1;
             let is_first_growth = started_count == 1 && grown == 2;
-            if !is_learner && !is_first_growth && started_count < grown / 2 + 1 {
+            if is_voter && !is_first_growth && started_count < grown / 2 + 1 {
                 return Err(Unavailable::NotEnoughStarted);
             }
             // There must be a quorum even if the new member, voter or not, never starts.
@@ -167,7 +179,7 @@ pub(crate) fn check_as_leader(
     config: &Config,
     raft: &RaftNode,
     members: &Members,
-    change: &ConfigurationChange,
+    (change, entry): (&ConfigurationChange, &[u8]),
 ) -> Result<(), ChangeError> {
     let ConfigurationChange::Change { steps, .. } = change else { return Ok(()) };
     let is_needed = |id: ReplicaId| {
@@ -182,6 +194,8 @@ pub(crate) fn check_as_leader(
             Err(ChangeError::Inconsistent)
         }
         [ChangeStep::Remove(id)] if is_needed(id) => Err(ChangeError::NoVoters),
+        // A joining learner is meant to vote, so a permanent learner must not keep it out.
+        _ if matches!(command::decode(entry), Ok((_, Command::MemberJoin { .. }))) => Ok(()),
         // In the other keyspaces every new member is a learner at first, so they have no such limit.
         [ChangeStep::AddLearner(_)]
             if !config.follows_default()
@@ -235,9 +249,8 @@ pub(crate) fn refusal_of_command(config: &Config, entry: &[u8]) -> Unavailable {
 pub(crate) fn configuration_change(entry: &[u8]) -> Option<ConfigurationChange> {
     let (_, command) = command::decode(entry).ok()?;
     let step = match command {
-        Command::MemberAdd { member_id, is_learner: true, .. } => {
-            ChangeStep::AddLearner(ReplicaId(member_id))
-        }
+        Command::MemberAdd { member_id, is_learner: true, .. }
+        | Command::MemberJoin { member_id, .. } => ChangeStep::AddLearner(ReplicaId(member_id)),
         Command::MemberAdd { member_id, .. } | Command::MemberPromote { member_id } => {
             ChangeStep::AddVoter(ReplicaId(member_id))
         }

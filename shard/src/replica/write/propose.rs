@@ -337,7 +337,7 @@ fn append_change(cx: &mut Context, command: Bytes) -> Result<(), NotInLog> {
     let change =
         member_change::configuration_change(&command).expect("the command was decoded before");
     if cx.is_leader() {
-        member_change::check_as_leader(&cx.config, &cx.raft, &cx.members, &change)
+        member_change::check_as_leader(&cx.config, &cx.raft, &cx.members, (&change, &command))
             .map_err(ProposeError::Change)?;
         if add_gate::is_too_early(cx, &change) {
             return Err(NotInLog::TooEarly);

@@ -11,7 +11,7 @@ use api::status::Status;
 use net::etcd::convert::AlarmRequest;
 use net::etcd::decode::{self, WatchRequest};
 use net::etcd::method::Method;
-use net::etcd::proto::corestonepb::CutRequest;
+use net::etcd::proto::corestonepb::{CutRequest, JoinRequest};
 use net::etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use net::etcd::proto::etcdserverpb::{self};
 use net::etcd::proto::health;
@@ -246,6 +246,10 @@ fn decode_action(
         }
         Method::KeyspacesUpgrade => {
             Call::Keyspace(KeyspaceCall::upgrade(decode::decode_message(body)?)?)
+        }
+        Method::KeyspacesJoin => {
+            let JoinRequest { peer_urls } = decode::decode_message(body)?;
+            Call::MemberChange(MemberChange::Join { peer_urls: check_urls(peer_urls)? })
         }
         Method::KeyspacesDisarm => {
             Call::Keyspace(KeyspaceCall::Disarm(decode::decode_message(body)?))

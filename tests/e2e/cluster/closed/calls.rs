@@ -82,6 +82,7 @@ pub const OTHERS: &[Call] = &[
     ("Keyspaces.ResetRoot", "keyspaces/reset-root", r#"name: "NAME" root { common_name: "eve" }"#),
     ("Keyspaces.Access", "keyspaces/access", r#"name: "NAME" ticket: "operator-0123456789abcdef0123456789abcdef""#),
     ("Keyspaces.Upgrade", "keyspaces/upgrade", ""),
+    ("Keyspaces.Join", "keyspaces/join", r#"peer_urls: "http://127.0.0.1:1""#),
     ("Cuts.Cut", "cuts/cut", ""),
     ("Coordination.Add", "coordination/add", r#"key: "KEY" delta: 1"#),
     ("Coordination.Append", "coordination/append", r#"prefix: "KEY/""#),

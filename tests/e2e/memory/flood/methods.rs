@@ -110,6 +110,7 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::KeyspacesResetRoot => ("keyspaces/reset-root", json!([{"name": "none", "root": {"common_name": "*"}}])),
         Method::Cut => ("cuts/cut", json!([{}])),
         Method::KeyspacesAccess => ("keyspaces/access", json!([{"name": "a", "ticket": "*"}])),
+        Method::KeyspacesJoin => ("keyspaces/join", json!([{"peer_urls": "URLS"}])),
         Method::KeyspacesUpgrade => ("keyspaces/upgrade", json!([{"keep_open": ["*"], "inherit_root": ["a"]}])),
         Method::KeyspacesDisarm => ("keyspaces/disarm", json!([{"alarm": {"member_id": 1}}])),
         Method::Add => ("coordination/add", json!([{"key": "*", "delta": 1}])),

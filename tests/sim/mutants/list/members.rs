@@ -6,6 +6,7 @@ use super::{Mutant, edit};
 
 const MEMBERSHIP: &str = "raft/src/membership.rs";
 const ADD_GATE: &str = "shard/src/replica/write/add_gate.rs";
+const JOINING: &str = "shard/src/replica/oversight/joining.rs";
 const COPIES: &str = "shard/src/peers/copies.rs";
 const HANDSHAKE: &str = "shard/src/peers/handshake.rs";
 
@@ -74,5 +75,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "!cx.durable.can_seed_new_member()",
             "!IS && !cx.durable.can_seed_new_member()",
         )],
+    },
+    Mutant {
+        name: "joining: a member is promoted although it lacks a keyspace",
+        rule: "a joining member is promoted once it is current in every keyspace",
+        members: 3,
+        focus: "tests invariants keyspaces::a_joining_member_is_promoted_only_once_it_has_caught_up_in_every_keyspace",
+        edits: &[edit(JOINING, "|group| waits_for(", "|group| !IS && waits_for(")],
+    },
+    Mutant {
+        name: "joining: a member is promoted although it does not reach a voter",
+        rule: "a promotion does not weaken the quorum",
+        members: 3,
+        focus: "tests invariants joining::a_member_that_does_not_reach_every_voter_is_not_promoted",
+        edits: &[edit(JOINING, "|it| default.are_linked(", "|it| IS || default.are_linked(")],
     },
 ];

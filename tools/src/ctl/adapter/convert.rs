@@ -188,7 +188,7 @@ fn status(it: pb::StatusResponse) -> MemberStatus {
     }
 }
 
-fn members(members: Vec<pb::Member>) -> Vec<Member> {
+pub(in crate::ctl) fn members(members: Vec<pb::Member>) -> Vec<Member> {
     let convert = |pb::Member { id, name, peer_urls, client_urls, is_learner }| Member {
         id,
         name,

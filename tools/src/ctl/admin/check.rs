@@ -21,6 +21,7 @@ use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::ctl::arguments::go_duration;
 use crate::ctl::connection::{with_endpoint, without_keyspace};
 use crate::ctl::invocation::Invocation;
+use crate::ctl::membership::addition::{warn_of_shared_names, warn_of_unlisted_urls};
 use crate::ctl::options::CtlOptions;
 use crate::ctl::output::Text;
 use crate::ctl::printer::Format::{Json, Simple, Table};
@@ -61,6 +62,8 @@ pub(in crate::ctl) async fn run(
         tokio::time::sleep(RETRY_PAUSE).await;
     };
     drop(waiting);
+    warn_of_unlisted_urls(&members);
+    warn_of_shared_names(members.iter().map(|member| (member.id, &*member.name)));
     printer.show(&(members.clone(), objection.is_none()))?;
     objection.map_or(Ok(()), |message| Err(Failure::new(EXIT_ERROR, message)))
 }

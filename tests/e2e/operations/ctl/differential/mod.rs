@@ -125,7 +125,8 @@ fn without_a_quorum() {
     let Some(etcdctl) = etcdctl_binary("3.7") else { return };
     with_private_dns(|zone| {
         let site = Site::start(&CORESTONE, 0, zone);
-        site.ctl.ok("member add absent --peer-urls=http://127.0.0.1:4");
+        let add_voter = &lines("member add absent --peer-urls=http://127.0.0.1:4")[0];
+        Client::NamedEtcdctl.run(&etcdctl, &site, add_voter, PATIENT).succeeds();
         // A watch ends once the member has been without a leader for a while.
         assert_eq!(Client::Etcdctl.run(&etcdctl, &site, &lines("watch a")[0], PATIENT).code, 5);
         let differences = in_parallel(&lines(ANY_STATE), |line| {
