@@ -230,7 +230,11 @@ impl Member {
         let failures = event_sender.clone();
         let (budget, clock) = (plan.budget.clone(), plan.clock);
         let review = move || {
-            budget.set_time_of_day(unix_us(), clock.now_us());
+            // A pause between the two readings would look like a wrong clock.
+            let (before_us, unix_us, now_us) = (clock.now_us(), unix_us(), clock.now_us());
+            if now_us - before_us < 10_000 {
+                budget.set_time_of_day(unix_us, now_us);
+            }
             if let Err(error) = economies.review() {
                 let _ = failures.send(ProcessEvent::CoreEnded(Err(CoreError::Start(error.into()))));
             }

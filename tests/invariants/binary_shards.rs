@@ -444,6 +444,8 @@ fn credit_cancellation_and_closing_reach_the_right_shard() {
     fixture.notify(first, WatchNoticeKind::Canceled);
     fixture.step(vec![Input::Closed { connection: fixture.connection }]);
     let expected = [
+        // The watch began without credit.
+        (first, Call::WatchCredit { size_bytes: shard::limits::WATCH_CREDIT_BYTES }),
         (first, Call::WatchCredit { size_bytes: 50_000 }),
         (first, Call::WatchProgress(shard::call::ProgressRequest::OnceSynced)),
         (first, Call::WatchCancel { watch_id: 0 }),

@@ -39,6 +39,8 @@ fn voters(group: &mut Group, slot: usize) -> usize {
 fn a_member_that_never_starts_costs_no_write_and_can_be_removed() {
     let mut group = Group::serving(1);
     let id = join(&mut group, 0, WRONG_URL).unwrap();
+    // The addition itself is followed by a checkpoint.
+    group.advance(LONG_US);
     let last = group.member(0).raft_status().last;
     group.advance(LONG_US);
     assert_eq!(group.member(0).raft_status().last, last);

@@ -267,9 +267,9 @@ impl Operator {
             self.next_host - 1
         });
         match self.random.between(0, 12) {
-            0..5 => Operation::Add { host, is_learner: false },
-            5..8 => Operation::Add { host, is_learner: true },
-            8 => Operation::Join { host: None },
+            0..4 => Operation::Add { host, is_learner: false },
+            4..7 => Operation::Add { host, is_learner: true },
+            7..9 => Operation::Join { host: None },
             _ => Operation::Join { host: Some(host) },
         }
     }

@@ -194,8 +194,10 @@ pub(crate) fn check_as_leader(
             Err(ChangeError::Inconsistent)
         }
         [ChangeStep::Remove(id)] if is_needed(id) => Err(ChangeError::NoVoters),
-        // A joining learner is meant to vote, so a permanent learner must not keep it out.
-        _ if matches!(command::decode(entry), Ok((_, Command::MemberJoin { .. }))) => Ok(()),
+        // A joining learner is meant to vote, so only another joining one keeps it out.
+        _ if matches!(command::decode(entry), Ok((_, Command::MemberJoin { .. }))) => {
+            members.joining_ids().is_empty().then_some(()).ok_or(ChangeError::TooManyMembers)
+        }
         // In the other keyspaces every new member is a learner at first, so they have no such limit.
         [ChangeStep::AddLearner(_)]
             if !config.follows_default()
@@ -241,6 +243,8 @@ pub(crate) fn refusal_of_command(config: &Config, entry: &[u8]) -> Unavailable {
         {
             Unavailable::TooManyLearners
         }
+        // Another one has joined since the proposing member checked.
+        Ok((_, Command::MemberJoin { .. })) => Unavailable::TooManyLearners,
         _ => Unavailable::TooManyMembers,
     }
 }
