@@ -55,7 +55,7 @@ fn etcd_and_the_last_release_get_a_learner_and_the_command_that_promotes_it() {
         member
     });
     let check = |member: &Member| {
-        let ctl = Tool::ctl(member);
+        let ctl = Tool::ctl_at(&member.client_url());
         let (id, _, notes) = add(&ctl, "m1", "http://127.0.0.1:1");
         assert!(notes.contains(&format!("member promote {id}")), "{notes}");
         assert!(ctl.ok("member list").contains("http://127.0.0.1:1, , true"));

@@ -363,7 +363,7 @@ pub(super) enum LeaseCommand {
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct CompactionArguments {
-    /// The oldest revision to keep; for a sharded keyspace, a cursor
+    /// The oldest revision to keep, or `current`; for a sharded keyspace, a cursor or `current`
     #[arg(num_args = 0.., value_name = "REVISION")]
     pub(super) words: Vec<String>,
     /// Wait until the old revisions have been removed from the store
