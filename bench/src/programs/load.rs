@@ -2,9 +2,9 @@
 //! one client, it also measures the lowest latency that the disk and the network allow (see
 //! [`crate::floor`]).
 //!
-//! Unless `--address` names running members, `load` starts a member with an empty data directory.
-//! The server binary is the `corestone` in the same directory as `load`, unless `--program` or
-//! `--etcd` names another. The member is pinned to `--cores` cores, and the load generator runs on
+//! Unless `--address` names running members, `load` starts members with empty data directories.
+//! The server binary is the `corestone` in the same directory as this program, unless `--program` or
+//! `--etcd` names another. The members are pinned to `--cores` cores, and the load generator runs on
 //! the remaining cores. On running members, the keys stay, so that a later run can skip the fill.
 
 use std::ops::RangeInclusive;
@@ -15,12 +15,11 @@ use clap::ValueEnum;
 
 use crate::affinity::{Cores, pin_to};
 use crate::client::{Endpoint, SecurityFlags};
-use crate::cluster::member::{Member, MemberOptions, Program};
+use crate::cluster::member::{Member, MemberOptions, Program, leader_of};
 use crate::cluster::raise_file_limit;
 use crate::error::BenchError;
 use crate::floor::{Floor, FloorProbe};
 use crate::host::is_stolen;
-use crate::interrupt;
 use crate::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Outcome, Pacing, Plan,
     Protocol, Running,
@@ -114,7 +113,10 @@ pub struct Arguments {
     /// Start this etcd binary instead of corestone.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Number of cores for the started member; 0 means all.
+    /// Number of members to start, 1 or 3. Connections are spread over them, beginning with the leader.
+    #[arg(long, default_value_t = 1, value_parser = crate::compare::members, conflicts_with = "address")]
+    members: usize,
+    /// Number of cores that the started members share; 0 means all.
     #[arg(long, default_value_t = 1)]
     cores: usize,
     /// Directory in which to create the member's data directory.
@@ -160,23 +162,22 @@ enum OperationName {
 /// # Errors
 /// If the arguments are invalid, the member cannot be started or reached, or the load fails.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    interrupt::install()?;
     let cores = Cores::allowed()?;
     let (theirs, ours) = (cores.of_member(arguments.cores), cores.of_load(arguments.cores));
     let mut plan = arguments.plan(ours.len())?;
     raise_file_limit(plan.connections.saturating_add(arguments.listers))?;
-    let member = maybe_start(arguments)?;
+    let members = maybe_start(arguments)?;
     pin_to(ours)?;
-    let mut processes = arguments.pid.clone();
-    if let Some(member) = &member {
+    let mut processes = if members.is_empty() { arguments.pid.clone() } else { Vec::new() };
+    for member in &members {
         let address = match arguments.protocol {
             Protocol::Grpc => member.client_address(),
             Protocol::Binary => member.binary_address().ok_or_else(|| {
                 BenchError::Usage("etcd has no binary protocol; use --protocol=grpc".to_owned())
             })?,
         };
-        plan.endpoints = vec![Endpoint::parse(&address)?];
-        processes = vec![member.process()];
+        plan.endpoints.push(Endpoint::parse(&address)?);
+        processes.push(member.process());
     }
     plan.check()?;
     let lists = (0 < arguments.listers).then(|| arguments.lists_beside(&plan));
@@ -356,9 +357,10 @@ fn against_floor(running: &Running, probe: &FloorProbe<'_>) -> Result<String, Be
     Ok(format!("; in turn with it: floor {floor}, an echo that writes {echo}"))
 }
 
-fn maybe_start(arguments: &Arguments) -> Result<Option<Member>, BenchError> {
+/// Starts the members, unless they run already. The leader comes first.
+fn maybe_start(arguments: &Arguments) -> Result<Vec<Member>, BenchError> {
     if !arguments.address.is_empty() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let program = match (&arguments.program, &arguments.etcd) {
         (None, None) => Program::sibling()?,
@@ -374,7 +376,10 @@ fn maybe_start(arguments: &Arguments) -> Result<Option<Member>, BenchError> {
         directory: arguments.directory.clone(),
         flags: arguments.flags.clone(),
     };
-    Member::start(&options).map(Some)
+    let mut members = Member::start_cluster(&options, arguments.members)?;
+    let leader = leader_of(&members)?;
+    members.swap(0, leader);
+    Ok(members)
 }
 
 /// The number of turns, the floor samples per turn, and the duration of the load per turn.

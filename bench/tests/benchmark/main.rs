@@ -23,6 +23,6 @@ mod workloads;
 /// The path of `corestone-bench`. Cargo's own variable for it has a dash in its name, so the shell that runs
 /// `.cargo/quick-tests.sh` may drop it.
 fn bench_binary() -> String {
-    let sibling = std::path::Path::new(env!("CARGO_BIN_EXE_load"));
-    sibling.with_file_name("corestone-bench").display().to_string()
+    let test = std::env::current_exe().unwrap();
+    test.parent().unwrap().with_file_name("corestone-bench").display().to_string()
 }

@@ -322,8 +322,8 @@ fn a_counter_that_lacks_increments_fails_the_load() {
 }
 
 fn load_command(store: &Store, flags: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
-    command.arg(format!("--address=http://{}", store.member.client_address()));
+    let mut command = Command::new(crate::bench_binary());
+    command.arg("load").arg(format!("--address=http://{}", store.member.client_address()));
     command.args(flags.split(' '));
     command
 }
@@ -351,6 +351,18 @@ fn the_load_program_prints_one_line_and_refuses_bad_flags() {
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && error.contains(message), "{flags}: {error}");
     }
+}
+
+#[test]
+fn the_load_program_starts_three_members_and_leaves_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let words = "load --members 3 --protocol binary --clients 4 --seconds 0.3 --warmup-seconds 0 \
+                 --directory . --program";
+    let mut command = crate::command::bench(directory.path(), words);
+    let output = command.arg(corestone_binary()).output().unwrap();
+    let line = String::from_utf8_lossy(&output.stdout);
+    assert!(line.contains("server cpu") && !line.contains("FAILED"), "{output:?}");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! the initial fill. To count instructions, which a busy machine does not affect, run:
 //!
 //! ```text
-//! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' step grpc
+//! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' corestone-bench step grpc
 //! ```
 
 pub(super) mod cores;
