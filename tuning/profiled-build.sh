@@ -24,7 +24,7 @@ build() {
 }
 
 load() {
-    "$target/dist/corestone-bench" load --no-floor --program "$profiled/counting" --directory "$profiled" "$@"
+    "$target/dist/corestone-bench" load --no-floor --corestone "$profiled/counting" --directory "$profiled" "$@"
 }
 
 # The benchmarks kill their members, so the counters must be in a mapped file. That mode does not

@@ -12,7 +12,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use io_uring::{IoUring, opcode, squeue, types};
 use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::affinity::{Cores, pin_to, run_on};
 use crate::cluster::unusable_directory;
 use crate::error::{BenchError, io_error};
+use crate::statistics::{median, quantile};
 
 /// The floors of a directory's disk and of loopback, as a report states them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,8 +44,6 @@ pub struct DiskFloor {
     pub fastest_us: f64,
     /// The median.
     pub median_us: f64,
-    /// The 99th percentile.
-    pub p99_us: f64,
 }
 
 impl Floors {
@@ -61,18 +60,17 @@ impl Floors {
                 .map_err(|error| unusable_directory(directory, &error))
         };
         run_on(probe.member_cores, || {
-            let affordable = METHOD_DURATION.div_duration_f64(median(write(3)?)) as u64;
+            let affordable = (METHOD_US / median(write(3)?)) as u64;
             let samples = affordable.clamp(10, 500);
             let writes = write(samples)?;
             Ok(Floors {
                 disk: DiskFloor {
                     direct: probe.is_direct,
-                    fastest_us: quantile_us(&writes, 0.0),
-                    median_us: quantile_us(&writes, 0.5),
-                    p99_us: quantile_us(&writes, 0.99),
+                    fastest_us: quantile(writes.iter().copied(), 0.0),
+                    median_us: median(writes),
                 },
-                loopback_us: micros(probe.measure_echo(None, 500)?),
-                writing_echo_us: micros(probe.measure_echo(Some(&probe.file), samples)?),
+                loopback_us: probe.measure_echo(None, 500)?,
+                writing_echo_us: probe.measure_echo(Some(&probe.file), samples)?,
             })
         })
     }
@@ -82,17 +80,17 @@ impl Floors {
 #[derive(Clone, Copy, Debug)]
 pub struct Floor {
     /// A durable 4 KiB write, by the fastest of three methods.
-    pub write: Duration,
+    pub write_us: f64,
     /// A 64-byte round trip between the load's core and the member's.
-    pub round_trip: Duration,
+    pub round_trip_us: f64,
     /// A round trip to an echo server that does a durable write before it responds.
-    pub writing_echo: Duration,
+    pub writing_echo_us: f64,
 }
 
 impl Floor {
     /// The floor: the write plus the round trip, each measured separately.
-    pub fn sum(&self) -> Duration {
-        self.write + self.round_trip
+    pub fn sum_us(&self) -> f64 {
+        self.write_us + self.round_trip_us
     }
 }
 
@@ -130,15 +128,15 @@ impl<'a> FloorProbe<'a> {
         assert!(0 < samples && samples <= FILE_BLOCKS);
         pin_to(self.member_cores)?;
         let write = measure_write(&self.file, samples).map(median);
-        let write = write.map_err(io_error("measuring durable writes"))?;
-        let round_trip = self.measure_echo(None, samples)?;
-        let writing_echo = self.measure_echo(Some(&self.file), samples)?;
-        Ok(Floor { write, round_trip, writing_echo })
+        let write_us = write.map_err(io_error("measuring durable writes"))?;
+        let round_trip_us = self.measure_echo(None, samples)?;
+        let writing_echo_us = self.measure_echo(Some(&self.file), samples)?;
+        Ok(Floor { write_us, round_trip_us, writing_echo_us })
     }
 
     /// Measures round trips to an echo server on the member's cores. If `file` is given, the server
     /// writes to it before each response.
-    fn measure_echo(&self, file: Option<&File>, samples: u64) -> Result<Duration, BenchError> {
+    fn measure_echo(&self, file: Option<&File>, samples: u64) -> Result<f64, BenchError> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(io_error("listening"))?;
         let socket = listener.local_addr().and_then(TcpStream::connect);
         let socket = socket.map_err(io_error("connecting"))?;
@@ -174,20 +172,16 @@ impl DurableWriter {
     }
 }
 
-fn median(mut times: Vec<Duration>) -> Duration {
-    times.sort_unstable();
-    times[times.len() / 2]
-}
-
-/// The `quantile` of `times`, which must not be empty, in microseconds.
-pub(crate) fn quantile_us(times: &[Duration], quantile: f64) -> f64 {
-    let mut sorted = times.to_vec();
-    sorted.sort_unstable();
-    micros(sorted[((sorted.len() as f64 * quantile) as usize).min(sorted.len() - 1)])
-}
-
-fn micros(time: Duration) -> f64 {
-    time.as_nanos() as f64 / 1e3
+/// Calls `work` with the offsets of the first `samples` blocks, and returns each call's microseconds.
+fn times_us(
+    samples: u64,
+    mut work: impl FnMut(u64) -> std::io::Result<()>,
+) -> std::io::Result<Vec<f64>> {
+    let time = |sample| {
+        let begin = Instant::now();
+        work(sample * BLOCK_SIZE_BYTES).map(|()| begin.elapsed().as_secs_f64() * 1e6)
+    };
+    (0..samples).map(time).collect()
 }
 
 /// Creates a file and writes every block, so that later writes change no metadata.
@@ -215,54 +209,35 @@ fn try_direct_io(file: &File) -> bool {
 }
 
 /// Returns the samples of the method with the lowest median.
-fn measure_write(file: &File, samples: u64) -> std::io::Result<Vec<Duration>> {
+fn measure_write(file: &File, samples: u64) -> std::io::Result<Vec<f64>> {
     let buffer = AlignedBlock::new();
+    let block = buffer.bytes();
     let mut methods = vec![
-        measure_plain(file, buffer.bytes(), samples)?,
-        measure_single(file, buffer.bytes(), samples)?,
+        times_us(samples, |offset| {
+            file.write_all_at(block, offset).and_then(|()| file.sync_data())
+        })?,
+        times_us(samples, |offset| write_durably(file, block, offset))?,
     ];
     // If io_uring is unavailable, use only the other two methods.
-    methods.extend(measure_linked(file, buffer.bytes(), samples).ok());
-    Ok(methods.into_iter().min_by_key(|times| median(times.clone())).expect("there are methods"))
+    methods.extend(measure_linked(file, block, samples).ok());
+    let fastest =
+        methods.into_iter().min_by(|a, b| median(a.clone()).total_cmp(&median(b.clone())));
+    Ok(fastest.expect("there are methods"))
 }
 
-fn measure_plain(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
-    let mut times = Vec::with_capacity(samples as usize);
-    for sample in 0..samples {
-        let begin = Instant::now();
-        file.write_all_at(block, sample * BLOCK_SIZE_BYTES)?;
-        file.sync_data()?;
-        times.push(begin.elapsed());
-    }
-    Ok(times)
-}
-
-/// Measures `RWF_DSYNC` writes, which take one device command if the disk needs no flush.
-fn measure_single(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
-    let mut times = Vec::with_capacity(samples as usize);
-    for sample in 0..samples {
-        let begin = Instant::now();
-        let offset = sample * BLOCK_SIZE_BYTES;
-        write_durably(file, block, offset)?;
-        times.push(begin.elapsed());
-    }
-    Ok(times)
-}
-
+/// Makes an `RWF_DSYNC` write, which takes one device command if the disk needs no flush.
 fn write_durably(file: &File, block: &[u8], offset: u64) -> std::io::Result<()> {
     let written = pwritev2(file, &[IoSlice::new(block)], offset, ReadWriteFlags::DSYNC)?;
     if written == block.len() { Ok(()) } else { Err(std::io::ErrorKind::StorageFull.into()) }
 }
 
-fn measure_linked(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
+fn measure_linked(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<f64>> {
     let mut ring: IoUring =
         IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(4)?;
     let descriptor = types::Fd(file.as_raw_fd());
-    let mut times = Vec::with_capacity(samples as usize);
-    for sample in 0..samples {
-        let begin = Instant::now();
+    times_us(samples, |offset| {
         let write = opcode::Write::new(descriptor, block.as_ptr(), block.len() as u32)
-            .offset(sample * BLOCK_SIZE_BYTES)
+            .offset(offset)
             .build()
             .flags(squeue::Flags::IO_LINK);
         let sync =
@@ -278,9 +253,8 @@ fn measure_linked(file: &File, block: &[u8], samples: u64) -> std::io::Result<Ve
                 return Err(std::io::Error::from_raw_os_error(-completion.result()));
             }
         }
-        times.push(begin.elapsed());
-    }
-    Ok(times)
+        Ok(())
+    })
 }
 
 fn echo_one(listener: &TcpListener, file: Option<&File>) -> std::io::Result<()> {
@@ -304,17 +278,11 @@ fn echo_one(listener: &TcpListener, file: Option<&File>) -> std::io::Result<()> 
     }
 }
 
-fn measure_round_trip(mut socket: TcpStream, samples: u64) -> std::io::Result<Duration> {
+fn measure_round_trip(mut socket: TcpStream, samples: u64) -> std::io::Result<f64> {
     socket.set_nodelay(true)?;
     let mut message = [7; MESSAGE_SIZE_BYTES];
-    let mut times = Vec::with_capacity(samples as usize);
-    for _ in 0..samples {
-        let begin = Instant::now();
-        socket.write_all(&message)?;
-        socket.read_exact(&mut message)?;
-        times.push(begin.elapsed());
-    }
-    Ok(median(times))
+    times_us(samples, |_| socket.write_all(&message).and_then(|()| socket.read_exact(&mut message)))
+        .map(median)
 }
 
 /// A block-aligned buffer, as direct I/O requires.
@@ -340,4 +308,4 @@ const BLOCK_SIZE_BYTES: u64 = 4096;
 const FILE_BLOCKS: u64 = 4096;
 const MESSAGE_SIZE_BYTES: usize = 64;
 /// The time to spend on each method of writing.
-const METHOD_DURATION: Duration = Duration::from_millis(200);
+const METHOD_US: f64 = 200_000.0;

@@ -65,6 +65,20 @@ pub fn sleep(duration: Duration) -> Result<(), BenchError> {
     check()
 }
 
+/// Awaits `work`, until it ends or a signal arrives.
+///
+/// # Errors
+/// [`BenchError::Interrupted`] once a signal has arrived.
+pub async fn during<T>(work: impl Future<Output = T>) -> Result<T, BenchError> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        check()?;
+        if let Ok(result) = tokio::time::timeout(Duration::from_millis(100), &mut work).await {
+            return Ok(result);
+        }
+    }
+}
+
 /// A line that says what to clean up by hand. It is printed if the process ends before the
 /// reminder is dropped.
 #[derive(Debug)]
@@ -116,10 +130,8 @@ fn print_reminders() {
 
 /// Whether the program was started by `nohup`, and so must keep running after SIGHUP.
 fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
+    let status = procfs::process::Process::myself().and_then(|process| process.status());
+    status.is_ok_and(|status| status.sigign & (1 << (SIGHUP - 1)) != 0)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

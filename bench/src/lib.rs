@@ -5,9 +5,10 @@
 //! - The members under test and the load generator run on different CPUs, unless the members were
 //!   given all of them.
 //! - At a fixed rate, latency counts from the time a call was due, not from the time it was sent,
-//!   which avoids coordinated omission. `keyspaces` avoids it by never waiting to send.
+//!   which avoids coordinated omission.
 
 pub mod affinity;
+pub mod arguments;
 pub mod client;
 pub mod cluster;
 pub mod compare;
@@ -21,3 +22,4 @@ pub mod load;
 pub mod programs;
 pub mod report;
 pub mod results;
+pub mod statistics;

@@ -11,6 +11,7 @@
 
 use std::fmt;
 
+use crate::statistics::{median, quantile};
 use serde::{Deserialize, Serialize};
 
 /// The version of report.json that this program writes and reads.
@@ -338,11 +339,9 @@ pub struct Spread {
 impl Spread {
     /// Summarises `values`. Returns `None` if there are none.
     pub fn of(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
-        let mut values: Vec<f64> = values.into_iter().collect();
-        values.sort_by(f64::total_cmp);
-        let (&min, &max) = (values.first()?, values.last()?);
-        let median = (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0;
-        Some(Spread { median, min, max })
+        let values = Vec::from_iter(values);
+        let [min, max] = [0.0, 1.0].map(|share| quantile(values.iter().copied(), share));
+        (!values.is_empty()).then(|| Spread { median: median(values), min, max })
     }
 
     /// The distance between the extremes as a fraction of the median, or 0 if the median is 0.

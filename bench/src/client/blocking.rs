@@ -81,11 +81,6 @@ impl BlockingClient {
         Ok(BlockingClient { connection, security, timeout: DEFAULT_TIMEOUT, executor })
     }
 
-    /// Connects to `host:port` without TLS or a user.
-    pub fn connect(address: &str) -> Result<BlockingClient, BenchError> {
-        BlockingClient::open(&Endpoint::parse(address)?, &Security::default())
-    }
-
     /// Sets the time that each later call may take. The default is ten minutes.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
@@ -142,16 +137,8 @@ impl BlockingClient {
 
     /// Reads a key linearizably. Returns 1 if it exists, otherwise 0.
     pub fn get(&mut self, key: &[u8]) -> Result<i64, BenchError> {
-        self.read(key, Consistency::Linearizable)
-    }
-
-    /// Reads a key from the member's local state. Returns 1 if it exists, otherwise 0.
-    pub fn get_serializable(&mut self, key: &[u8]) -> Result<i64, BenchError> {
-        self.read(key, Consistency::Serializable)
-    }
-
-    fn read(&mut self, key: &[u8], consistency: Consistency) -> Result<i64, BenchError> {
-        let got = self.run(async |connection| connection.get(key, consistency).await)?;
+        let got =
+            self.run(async |connection| connection.get(key, Consistency::Linearizable).await)?;
         Ok(i64::from(got.mod_revision != 0))
     }
 

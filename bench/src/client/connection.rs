@@ -94,7 +94,7 @@ impl Connection {
         let socket = dial(endpoint, security, transport, deadline).await.map_err(failed)?;
         let session: Box<dyn Session> = match protocol {
             Protocol::Grpc => Box::new(GrpcSession::new(endpoint, transport.uses_tls)),
-            Protocol::Binary => Box::new(BinarySession::new()),
+            Protocol::Binary => Box::new(BinarySession::new(endpoint)),
         };
         let connection = Connection(Rc::new(Shared {
             link: Link::spawn(socket, transport, session),
@@ -124,11 +124,6 @@ impl Connection {
     /// Where the connection leads.
     pub fn endpoint(&self) -> &Endpoint {
         &self.0.endpoint
-    }
-
-    /// The protocol in use.
-    pub fn protocol(&self) -> Protocol {
-        self.0.protocol
     }
 
     /// Whether new calls would fail with [`CallError::Broken`].
@@ -250,11 +245,6 @@ impl Connection {
     /// Revokes a lease and deletes its keys.
     pub async fn lease_revoke(&self, id: i64) -> Result<(), CallError> {
         self.exchange(Request::LeaseRevoke { id }).await.map(drop)
-    }
-
-    /// Returns the seconds that a lease has left, or -1 if it does not exist.
-    pub async fn lease_time_to_live(&self, id: i64) -> Result<i64, CallError> {
-        call!(self, Request::LeaseTimeToLive { id }, Number)
     }
 
     /// Waits for a lock and returns the key that holds it. Needs gRPC.

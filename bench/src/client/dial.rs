@@ -64,7 +64,7 @@ async fn within<T>(deadline: Instant, step: impl Future<Output = io::Result<T>>)
     timeout_at(deadline, step).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
 }
 
-pub(super) fn server_name(endpoint: &Endpoint) -> Result<ServerName<'static>, String> {
+fn server_name(endpoint: &Endpoint) -> Result<ServerName<'static>, String> {
     let without_zone = endpoint.host().split('%').next().unwrap_or_default();
     ServerName::try_from(without_zone.to_owned())
         .map_err(|_| "TLS needs a valid DNS name or IP address as the host".to_owned())

@@ -47,8 +47,10 @@ pub struct Endpoint {
     is_https: Option<bool>,
     host: String,
     port: u16,
-    /// The keyspace that gRPC calls name.
+    /// The keyspace that calls go to.
     keyspace: Option<&'static str>,
+    /// A connection of the binary protocol moves to the core that runs this shard of the keyspace.
+    pub(super) shard: u16,
 }
 
 impl Endpoint {
@@ -81,13 +83,20 @@ impl Endpoint {
             host: host.clone(),
             port,
             keyspace: None,
+            shard: 0,
         })
     }
 
-    /// The same address for gRPC calls to one of corestone's keyspaces. etcd ignores the name.
+    /// The same address for calls to one of corestone's keyspaces. etcd ignores the name.
     #[must_use]
     pub fn with_keyspace(&self, keyspace: &'static str) -> Endpoint {
         Endpoint { keyspace: Some(keyspace), ..self.clone() }
+    }
+
+    /// The same keyspace on the core that runs `shard`, for the binary protocol.
+    #[must_use]
+    pub fn near_shard(&self, shard: u16) -> Endpoint {
+        Endpoint { shard, ..self.clone() }
     }
 
     pub(super) fn keyspace(&self) -> Option<&'static str> {

@@ -54,6 +54,11 @@ impl CallError {
         self.says("requested lease not found")
     }
 
+    /// Whether the store is over its quota.
+    pub fn is_out_of_space(&self) -> bool {
+        self.says("space exceeded")
+    }
+
     /// Whether a new login could make the call succeed.
     pub(super) fn is_token_refused(&self) -> bool {
         ["invalid auth token", "revision of auth store is old", NO_USER]

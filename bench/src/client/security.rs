@@ -190,12 +190,6 @@ impl Security {
         Security { tls: self.tls.clone(), login: Some(Arc::new(login)) }
     }
 
-    /// The same TLS configuration without a user.
-    #[must_use]
-    pub fn without_user(&self) -> Security {
-        Security { tls: self.tls.clone(), login: None }
-    }
-
     /// The user's name.
     pub fn user(&self) -> Option<&str> {
         self.login().map(|login| login.name.as_str())

@@ -10,14 +10,13 @@ use net::etcd::proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, StatusRequest, StatusResponse,
 };
 use net::etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
-use serde::{Deserialize, Serialize};
 
 use super::metrics::Metrics;
 use super::{Kind, is_permission_denied};
 use crate::client::{BlockingClient, CallError, Endpoint, Security, printable};
 use crate::error::BenchError;
-use crate::floor::quantile_us;
 use crate::interrupt;
+use crate::statistics::median;
 
 /// The addresses of the members, and the credentials with the most rights.
 #[derive(Clone, Debug)]
@@ -42,17 +41,6 @@ pub(super) struct MemberStatus {
     in_use_bytes: u64,
     /// 0 if it is not stated, and negative if there is none.
     quota_bytes: i64,
-}
-
-/// The time that the network adds to a request.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct RoundTrip {
-    /// The member's URL.
-    pub endpoint: String,
-    /// The fastest round trip.
-    pub fastest_us: f64,
-    /// The median.
-    pub median_us: f64,
 }
 
 impl Access {
@@ -126,7 +114,7 @@ impl Access {
 
     /// Times gRPC health checks, which touch neither the log nor the store. A TCP handshake would
     /// end at the first proxy, and etcd closes a connection that sends many HTTP/2 pings.
-    pub(super) fn round_trip(&self, member: usize) -> Result<RoundTrip, BenchError> {
+    pub(super) fn round_trip_us(&self, member: usize) -> Result<f64, BenchError> {
         let mut client = self.open(member)?;
         let (begin, mut times) = (Instant::now(), Vec::new());
         while times.len() < 5 || (times.len() < 100 && begin.elapsed() < ROUND_TRIPS_DURATION) {
@@ -142,11 +130,7 @@ impl Access {
                 }
             })?);
         }
-        Ok(RoundTrip {
-            endpoint: self.endpoints[member].to_string(),
-            fastest_us: quantile_us(&times, 0.0),
-            median_us: quantile_us(&times, 0.5),
-        })
+        Ok(median(times.iter().map(|time| time.as_secs_f64() * 1e6)))
     }
 }
 

@@ -15,10 +15,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use procfs::process::{MountInfo, Process};
+use procfs::{Current, Meminfo, ProcessCGroup};
+
 use super::resources::shown;
 use super::scratch::shell;
 use crate::error::{BenchError, io_error};
-use crate::host::{read, size_field};
+use crate::host::{mounts, read};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
@@ -62,8 +65,8 @@ impl Cgroups {
     }
 
     fn with(controller: Controller) -> Result<Cgroups, BenchError> {
-        let [own, mounts] = ["/proc/self/cgroup", "/proc/self/mountinfo"].map(read);
-        let found = own.zip(mounts).and_then(|it| locate(&it.0, &it.1, controller));
+        let own = Process::myself().and_then(|process| process.cgroups());
+        let found = own.ok().and_then(|own| locate(&own.0, &mounts(), controller));
         let Some((version, directory)) = found else {
             return Err(refusal(
                 controller,
@@ -124,7 +127,7 @@ impl Cgroups {
 
     fn enable_controller(&mut self) -> io::Result<()> {
         let control = self.directory.join("cgroup.subtree_control");
-        if read(&control).is_some_and(|enabled| has(&enabled, ' ', self.controller[1])) {
+        if read(&control).is_some_and(|all| all.split(' ').any(|it| it == self.controller[1])) {
             return Ok(());
         }
         let leaf = self.leaf.insert(self.new_child()?);
@@ -224,34 +227,30 @@ impl Gauge {
         };
         set(limit, bytes)?;
         // A kernel that does not account for swap lacks the file of version 2.
-        let swap_bytes = read("/proc/meminfo").and_then(|text| size_field(&text, "SwapTotal"));
+        let swap_bytes = Meminfo::current().ok().map(|memory| memory.swap_total);
         set(swap, 0).or_else(|error| if swap_bytes == Some(0) { Ok(()) } else { Err(error) })
     }
 }
 
 /// The directory of a process's cgroup with a controller, from its files `cgroup` and `mountinfo` in /proc.
-fn locate(own: &str, mounts: &str, [name, ..]: Controller) -> Option<(Version, PathBuf)> {
-    let entries = || own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let (version, path) = match entries().find(|(controllers, _)| has(controllers, ',', name)) {
-        Some((_, path)) => (Version::One, path),
-        None => (Version::Two, entries().find(|(controllers, _)| controllers.is_empty())?.1),
+fn locate(
+    own: &[ProcessCGroup],
+    mounts: &[MountInfo],
+    [name, ..]: Controller,
+) -> Option<(Version, PathBuf)> {
+    let (version, cgroup) = match own.iter().find(|it| it.controllers.iter().any(|it| it == name)) {
+        Some(cgroup) => (Version::One, cgroup),
+        None => (Version::Two, own.iter().find(|it| it.controllers.is_empty())?),
     };
-    mounts.lines().find_map(|line| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let (mut mount, mut file_system) = (mount.split(' ').skip(3), file_system.split(' '));
-        let is_wanted = match (version, file_system.next()?) {
-            (Version::One, "cgroup") => has(file_system.nth(1)?, ',', name),
-            (Version::Two, "cgroup2") => true,
-            _ => false,
+    mounts.iter().find_map(|mount| {
+        let is_wanted = match version {
+            Version::One => mount.fs_type == "cgroup" && mount.super_options.contains_key(name),
+            Version::Two => mount.fs_type == "cgroup2",
         };
         // A container may have mounted only its own part of the hierarchy.
-        let below = Path::new(path).strip_prefix(mount.next()?).ok()?;
-        is_wanted.then_some((version, Path::new(mount.next()?).join(below)))
+        let below = Path::new(&cgroup.pathname).strip_prefix(&mount.root).ok()?;
+        is_wanted.then(|| (version, mount.mount_point.join(below)))
     })
-}
-
-fn has(controllers: &str, separator: char, name: &str) -> bool {
-    controllers.split(separator).any(|controller| controller == name)
 }
 
 /// The number in the line `name 123`.
@@ -273,6 +272,8 @@ until rmdir -- "$1" || [ $((tries += 1)) -ge 300 ]; do sleep 0.1; done"#;
 
 #[cfg(test)]
 mod tests {
+    use procfs::{FromRead, ProcessCGroups};
+
     use super::*;
 
     #[test]
@@ -280,13 +281,14 @@ mod tests {
         let mounts = "37 36 0:33 / /c/cpu rw - cgroup cgroup rw,cpu\n\
                       40 36 0:36 /pod /c/memory rw shared:9 - cgroup cgroup rw,memory\n\
                       46 36 0:42 / /c/unified rw - cgroup2 cgroup2 rw";
+        let mounts: Vec<_> = mounts.lines().flat_map(MountInfo::from_line).collect();
+        let find = |own: &str| {
+            locate(&ProcessCGroups::from_read(own.as_bytes()).unwrap().0, &mounts, MEMORY)
+        };
         let hybrid = "4:memory:/pod/a:b\n1:cpu:/\n0::/other";
-        assert_eq!(locate(hybrid, mounts, MEMORY), Some((Version::One, "/c/memory/a:b".into())));
-        assert_eq!(
-            locate("0::/a.scope", mounts, MEMORY),
-            Some((Version::Two, "/c/unified/a.scope".into()))
-        );
-        assert_eq!(locate("4:memory:/elsewhere", mounts, MEMORY), None);
+        assert_eq!(find(hybrid), Some((Version::One, "/c/memory/a:b".into())));
+        assert_eq!(find("0::/a.scope"), Some((Version::Two, "/c/unified/a.scope".into())));
+        assert_eq!(find("4:memory:/elsewhere"), None);
     }
 
     #[test]

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::floor::quantile_us;
 use crate::host::DiskCounters;
 
 /// What the evidence shows.
@@ -33,14 +32,8 @@ pub struct FlushEvidence {
     pub wal_syncs: Option<u64>,
     /// The cache flushes that the disk completed, for any process.
     pub device_flushes: Option<u64>,
-    /// The writes that the disk completed, for any process.
-    pub device_writes: Option<u64>,
     /// The fastest put.
     pub fastest_put_us: f64,
-    /// The median put.
-    pub median_put_us: f64,
-    /// The fastest durable write without a server.
-    pub fastest_durable_write_us: Option<f64>,
     /// The conclusion.
     pub verdict: Verdict,
     /// The evidence and its limits, in sentences.
@@ -69,13 +62,14 @@ impl Observation {
             puts: self.puts.len() as u32,
             wal_syncs: self.wal_syncs,
             device_flushes: self.disk.and_then(|disk| disk.flushes),
-            device_writes: self.disk.map(|disk| disk.writes),
-            fastest_put_us: quantile_us(&self.puts, 0.0),
-            median_put_us: quantile_us(&self.puts, 0.5),
-            fastest_durable_write_us: self.fastest_durable_write_us,
+            fastest_put_us: self.fastest_put_us(),
             verdict,
             explanation,
         }
+    }
+
+    fn fastest_put_us(&self) -> f64 {
+        self.puts.iter().min().map_or(f64::NAN, |time| time.as_secs_f64() * 1e6)
     }
 
     fn judge(&self) -> (Verdict, String) {
@@ -122,7 +116,7 @@ impl Observation {
             ),
         };
         if let Some(floor_us) = self.fastest_durable_write_us {
-            let put_us = quantile_us(&self.puts, 0.0);
+            let put_us = self.fastest_put_us();
             text += &format!(
                 " The fastest put took {put_us:.0} µs, and the fastest durable write without a \
                  server {floor_us:.0} µs."

@@ -19,7 +19,7 @@ use super::resources::{check_directory, full_disk, raise_file_limit};
 use super::scratch::Scratch;
 use super::{Access, Certificates, Description, Kind, Program, Reach, Usage, random_hex};
 use crate::affinity::Cores;
-use crate::client::{BlockingClient, Endpoint, Security, prefix_end, printable};
+use crate::client::{BlockingClient, Security, prefix_end, printable};
 use crate::error::BenchError;
 use crate::host::{Storage, free_bytes};
 
@@ -98,14 +98,11 @@ impl Local {
             Member::launch_cluster(&member_options, *members, &transport, placements)?;
         wait_for_cluster(&mut members)?;
 
-        let port = |port: usize| -> Result<Vec<Endpoint>, BenchError> {
-            members.iter().map(|member| Endpoint::parse(&member.urls()[port])).collect()
-        };
-        let binary_endpoints =
-            if program.kind() == Kind::Corestone { port(2)? } else { Vec::new() };
-        let metrics = port(if transport.separate_http { 2 } else { 0 })?;
+        let port = |port| members.iter().map(|member| member.endpoint_at(port)).collect();
+        let binary_endpoints = members.iter().filter_map(Member::binary_endpoint).collect();
+        let metrics = port(if transport.separate_http { 2 } else { 0 });
         let mut access = Access {
-            endpoints: port(0)?,
+            endpoints: port(0),
             metrics,
             security: transport.security,
             quota_bytes: Some(QUOTA_BYTES),

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use super::cgroup::Cgroup;
 use super::files::{allocated_size_bytes, copy_files, drop_from_cache};
 use super::log::Log;
-use super::metrics::fetch_number;
+use super::metrics::Metrics;
 pub use super::program::Program;
 use super::relay::Relay;
 use super::resources::full_disk;
@@ -27,7 +27,7 @@ use super::{Usage, poll};
 use crate::affinity::{Cores, run_on};
 use crate::client::{BlockingClient, Consistency, Endpoint, Security};
 use crate::error::{BenchError, io_error};
-use crate::host::{read, size_field};
+use crate::host;
 
 /// How a member is started.
 #[derive(Clone, Debug)]
@@ -347,8 +347,21 @@ impl Member {
     /// # Errors
     /// If its metrics cannot be read.
     pub fn is_leader(&self) -> Result<bool, BenchError> {
-        let value = fetch_number(&self.client_address(), "etcd_server_is_leader")?;
-        Ok(value == Some(1.0))
+        Ok(self.metrics()?.count("etcd_server_is_leader") == Some(1))
+    }
+
+    /// Scrapes the member's client port.
+    pub(crate) fn metrics(&self) -> Result<Metrics, BenchError> {
+        Metrics::fetch(&self.endpoint(), &self.identity.transport.security)
+    }
+
+    /// Waits until the sum of the metrics `names` reaches `at_least`, for at most [`TIMEOUT`].
+    pub(crate) fn wait_for(&self, names: &[&str], at_least: f64) -> Result<(), BenchError> {
+        let sum = |metrics: Metrics| names.iter().map(|name| metrics.sum(name)).sum::<f64>();
+        // Ignore errors, because the member may still be starting.
+        let reached = || self.metrics().is_ok_and(|metrics| at_least <= sum(metrics));
+        let late = || self.failure(&format!("did not bring {} to {at_least} in time", names[0]));
+        poll(TIMEOUT, || Ok(reached().then_some(())))?.ok_or_else(late)
     }
 
     /// Restarts the member after [`Member::stop`] or [`Member::kill`], and returns the time until
@@ -397,8 +410,7 @@ impl Member {
 
     fn end(&mut self, signal: Signal) -> Result<ExitStatus, BenchError> {
         if !self.process.is_reaped {
-            self.earlier =
-                Usage { resident_bytes: Some(0), peak_resident_bytes: Some(0), ..self.usage() };
+            self.earlier = Usage { resident_bytes: Some(0), ..self.usage() };
             kill_process(Pid::from_child(&self.process.child), signal)
                 .map_err(io_error("stopping the member"))?;
         }
@@ -437,17 +449,27 @@ impl Member {
         self.placement.directory(&self.scratch)
     }
 
-    /// The `host:port` of the etcd API.
-    pub fn client_address(&self) -> String {
-        format!("127.0.0.1:{}", self.identity.ports[0])
+    /// Where it serves the etcd API.
+    pub fn endpoint(&self) -> Endpoint {
+        self.endpoint_at(0)
     }
 
-    /// The `host:port` of the binary protocol, or `None` for etcd.
-    pub fn binary_address(&self) -> Option<String> {
-        match self.options.program {
-            Program::Corestone(_) => Some(format!("127.0.0.1:{}", self.identity.ports[2])),
-            Program::Etcd(_) => None,
-        }
+    /// Where it serves the binary protocol, or `None` for etcd.
+    pub fn binary_endpoint(&self) -> Option<Endpoint> {
+        matches!(self.options.program, Program::Corestone(_)).then(|| self.endpoint_at(2))
+    }
+
+    /// One of [`Member::urls`].
+    pub(super) fn endpoint_at(&self, port: usize) -> Endpoint {
+        Endpoint::parse(&self.urls()[port]).expect("a member's own URL is valid")
+    }
+
+    /// Connects over gRPC.
+    ///
+    /// # Errors
+    /// If the member is unreachable.
+    pub fn client(&self) -> Result<BlockingClient, BenchError> {
+        BlockingClient::open(&self.endpoint(), &self.identity.transport.security)
     }
 
     /// The process ID.
@@ -483,14 +505,6 @@ impl Member {
         }
     }
 
-    /// Makes the peak of resident memory start again from its present value.
-    pub(super) fn reset_peak_memory(&self) {
-        if !self.is_stopped() {
-            // If the kernel refuses, the peak covers the whole life of the process.
-            let _ = std::fs::write(format!("/proc/{}/clear_refs", self.process()), "5");
-        }
-    }
-
     /// Fails if the member has run out of disk space or has exited by itself.
     pub(crate) fn check(&self) -> Result<(), BenchError> {
         let ending = if self.is_stopped() { None } else { self.process.ending() };
@@ -510,11 +524,11 @@ impl Member {
     /// # Errors
     /// If the process has exited.
     pub fn memory(&self) -> Result<Memory, BenchError> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process()))
-            .map_err(io_error("reading the member's memory"))?;
-        let size = |name: &str| size_field(&status, name).unwrap_or(0);
-        let file_bytes = size("RssFile") + size("RssShmem");
-        Ok(Memory { anonymous_bytes: size("RssAnon"), file_bytes })
+        let status = host::process(self.process()).and_then(|it| it.status().ok());
+        let status = status.ok_or_else(|| self.failure("has no readable status in /proc"))?;
+        let [anonymous_bytes, file_bytes, shared_bytes] =
+            [status.rssanon, status.rssfile, status.rssshmem].map(|kib| kib.unwrap_or(0) << 10);
+        Ok(Memory { anonymous_bytes, file_bytes: file_bytes + shared_bytes })
     }
 
     /// Size of everything in the data directory, in bytes on disk.
@@ -547,8 +561,7 @@ impl Member {
     }
 
     fn read_linearizably(&self) -> Result<(), BenchError> {
-        let endpoint = Endpoint::parse(&self.urls()[0])?;
-        let mut client = BlockingClient::open(&endpoint, &self.identity.transport.security)?;
+        let mut client = self.client()?;
         client.set_timeout(Duration::from_secs(1));
         client.run(async |it| it.get(b"first", Consistency::Linearizable).await).map(drop)
     }
@@ -556,8 +569,9 @@ impl Member {
     /// Fails if the process is a script that runs the server as its child, whose CPU time and
     /// memory would be missed.
     fn check_is_server(&self) -> Result<(), BenchError> {
-        match read(format!("/proc/{0}/task/{0}/children", self.process())) {
-            None => Ok(()),
+        let children = || host::process(self.process())?.task_main_thread().ok()?.children().ok();
+        match children().as_deref() {
+            None | Some([]) => Ok(()),
             Some(_) => Err(BenchError::Usage(format!(
                 "the program given as {} starts the server as another process, which cannot be \
                  measured; give the server's own path, or make the script `exec` it",
@@ -589,18 +603,6 @@ fn wait_within(members: &mut [Member], timeout: Duration) -> Result<(), BenchErr
         member.check_is_server()?;
     }
     Ok(())
-}
-
-/// Waits until the metric `name` of the member at `address` reaches `at_least`.
-///
-/// # Errors
-/// If it does not within [`TIMEOUT`].
-pub fn wait_for(address: &str, name: &str, at_least: f64) -> Result<(), BenchError> {
-    // Ignore errors, because the member may still be starting.
-    let reached = || fetch_number(address, name).is_ok_and(|value| Some(at_least) <= value);
-    poll(TIMEOUT, || Ok(reached().then_some(())))?.ok_or_else(|| {
-        BenchError::Member(format!("metric {name} did not reach {at_least} in time"))
-    })
 }
 
 /// Waits until a member is the leader, and returns its index.

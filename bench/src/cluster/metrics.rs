@@ -7,12 +7,29 @@ use crate::error::BenchError;
 
 /// One scrape.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Metrics(String);
+pub struct Metrics(String);
 
 impl Metrics {
     /// Scrapes a member. The result is empty if the member serves no metrics there.
-    pub(crate) fn scrape(endpoint: &Endpoint, security: &Security) -> Metrics {
-        Metrics(http_get(endpoint, security, "/metrics", HTTP_TIMEOUT).unwrap_or_default())
+    pub fn scrape(endpoint: &Endpoint, security: &Security) -> Metrics {
+        Metrics::fetch(endpoint, security).unwrap_or_default()
+    }
+
+    /// Like [`Metrics::scrape`], but fails if the member is unreachable or serves no metrics there.
+    pub(super) fn fetch(endpoint: &Endpoint, security: &Security) -> Result<Metrics, BenchError> {
+        http_get(endpoint, security, "/metrics", HTTP_TIMEOUT).map(Metrics)
+    }
+
+    /// The sum of the metric `name` over all its labels.
+    pub(crate) fn sum(&self, name: &str) -> f64 {
+        let samples = self.0.lines().filter_map(|line| line.strip_prefix(name));
+        let samples = samples.filter(|rest| rest.starts_with([' ', '{']));
+        samples.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    }
+
+    /// The histogram `name`.
+    pub(crate) fn buckets(&self, name: &str) -> Buckets {
+        Buckets::parse(&self.0, name)
     }
 
     /// The value of the unlabelled metric `name`.
@@ -23,7 +40,7 @@ impl Metrics {
     }
 
     /// The same as a whole number. Go prints large ones with an exponent.
-    pub(crate) fn count(&self, name: &str) -> Option<u64> {
+    pub fn count(&self, name: &str) -> Option<u64> {
         self.number(name).map(|value| value as u64)
     }
 
@@ -47,22 +64,6 @@ impl Metrics {
     }
 }
 
-/// The value of the unlabelled metric `name`, or `None` if the member does not export it.
-///
-/// # Errors
-/// If the member is unreachable.
-pub fn fetch_number(address: &str, name: &str) -> Result<Option<f64>, BenchError> {
-    Ok(Metrics(fetch(address)?).number(name))
-}
-
-/// The metrics of the member at `address`, which is a `host:port` without TLS.
-///
-/// # Errors
-/// If the member is unreachable.
-pub fn fetch(address: &str) -> Result<String, BenchError> {
-    http_get(&Endpoint::parse(address)?, &Security::default(), "/metrics", HTTP_TIMEOUT)
-}
-
 /// A Prometheus histogram: each bucket's upper bound and cumulative count.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Buckets {
@@ -70,14 +71,6 @@ pub struct Buckets {
 }
 
 impl Buckets {
-    /// Reads the histogram `name` from the member at `address`.
-    ///
-    /// # Errors
-    /// If the member is unreachable.
-    pub fn fetch(address: &str, name: &str) -> Result<Buckets, BenchError> {
-        Ok(Buckets::parse(&fetch(address)?, name))
-    }
-
     fn parse(text: &str, name: &str) -> Buckets {
         let mut below = Vec::new();
         for line in text.lines() {
@@ -129,6 +122,7 @@ mod tests {
         let metrics = Metrics(text.to_owned());
         assert_eq!((metrics.count("size"), metrics.number("bad")), (Some(25_000_000), None));
         assert_eq!(metrics.label("info", "release").as_deref(), Some("0.2"));
+        assert_eq!([metrics.sum("size"), metrics.sum("info")], [2.5e7, 1.0]);
     }
 
     #[test]

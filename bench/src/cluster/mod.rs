@@ -31,7 +31,6 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use self::access::Access;
-pub use self::access::RoundTrip;
 pub use self::certificates::Certificates;
 pub(crate) use self::files::{allocated_size_bytes, drop_from_cache};
 use self::flush::Observation;
@@ -225,21 +224,15 @@ impl Cluster {
     pub fn usage_by_member(&self) -> Vec<Usage> {
         match &self.site {
             Site::Local(local) => local.usage(),
-            Site::Remote(remote) => remote.usage(&self.reach.access),
+            Site::Remote(_) => {
+                self.running().map(|it| Usage::of_metrics(&self.reach.access.scrape(it))).collect()
+            }
         }
     }
 
     /// What all processes have done on the disks of a local cluster, if the kernel counts that.
     pub(crate) fn disk_counters(&self) -> Option<DiskCounters> {
         DiskCounters::of(&Disk::under(&self.local()?.directory))
-    }
-
-    /// Starts a new period for [`Usage::peak_resident_bytes`].
-    pub fn reset_peak_memory(&self) {
-        match &self.site {
-            Site::Local(local) => local.members.iter().for_each(Member::reset_peak_memory),
-            Site::Remote(remote) => remote.reset_peak_memory(),
-        }
     }
 
     /// The WAL syncs that the running members have counted. Asking costs them CPU time.
@@ -346,12 +339,12 @@ impl Cluster {
         Ok(observation.into_evidence())
     }
 
-    /// Measures round trips to each running member, in the order of the endpoints.
+    /// Measures the median round trip to each running member, in the order of the endpoints.
     ///
     /// # Errors
     /// If a member does not respond.
-    pub fn network_floor(&self) -> Result<Vec<RoundTrip>, BenchError> {
-        self.running().map(|member| self.reach.access.round_trip(member)).collect()
+    pub fn network_floor_us(&self) -> Result<Vec<f64>, BenchError> {
+        self.running().map(|member| self.reach.access.round_trip_us(member)).collect()
     }
 
     /// Deletes the keys under the prefix and revokes the benchmark's leases, even after Ctrl-C. The

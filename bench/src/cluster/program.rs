@@ -45,20 +45,6 @@ pub enum Program {
 }
 
 impl Program {
-    /// The `corestone` in the same directory as the running program.
-    ///
-    /// # Errors
-    /// If it does not exist.
-    pub fn sibling() -> Result<Program, BenchError> {
-        let here = std::env::current_exe().map_err(io_error("finding this program"))?;
-        let path = here.with_file_name("corestone");
-        if path.exists() {
-            return Ok(Program::Corestone(path));
-        }
-        let text = format!("{} is missing; run `cargo build --release -p corestone`", shown(&path));
-        Err(BenchError::Usage(text))
-    }
-
     /// The corestone at `path`, or else the one beside the running program, or else that in `PATH`.
     pub fn corestone(path: Option<PathBuf>) -> Program {
         let beside = std::env::current_exe().map(|path| path.with_file_name("corestone"));

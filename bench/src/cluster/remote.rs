@@ -8,12 +8,11 @@
 //! - Missing metrics make measurements unknown; they never end the run.
 
 use std::str::FromStr;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use net::etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 
 use super::metrics::{HTTP_TIMEOUT, Metrics};
-use super::{Access, Description, Kind, Reach, Usage, prefix};
+use super::{Access, Description, Kind, Reach, prefix};
 use crate::client::{Connection, Endpoint, Protocol, Security, block_on, http_get, printable};
 use crate::error::BenchError;
 use crate::interrupt::{self, Reminder};
@@ -80,8 +79,6 @@ pub struct RemoteOptions {
 pub(super) struct Remote {
     /// The space under the quota that the benchmark must leave free.
     pub(super) reserved_bytes: u64,
-    /// Each member's largest sample of resident memory.
-    peaks_bytes: Vec<AtomicU64>,
     _reminder: Reminder,
 }
 
@@ -98,7 +95,7 @@ impl Remote {
             return Err(BenchError::Usage(text.to_owned()));
         }
         for endpoint in &metrics_endpoints {
-            http_get(endpoint, &security, "/metrics", HTTP_TIMEOUT)?;
+            Metrics::fetch(endpoint, &security)?;
         }
         let metrics =
             if metrics_endpoints.is_empty() { endpoints.clone() } else { metrics_endpoints };
@@ -127,14 +124,13 @@ impl Remote {
             ));
             access.metrics.clear();
         }
-        let statuses: Vec<_> = all.clone().map(|it| access.status(it)).collect::<Result<_, _>>()?;
+        let statuses: Vec<_> = all.map(|it| access.status(it)).collect::<Result<_, _>>()?;
         if statuses.iter().any(|status| status.version != statuses[0].version) {
             notes.push(format!("The members of {name} run different versions."));
         }
         let free_bytes = statuses.iter().map(|status| status.free_bytes(kind)).min().unwrap_or(0);
         let remote = Remote {
             reserved_bytes: free_bytes / 2,
-            peaks_bytes: all.map(|_| AtomicU64::new(0)).collect(),
             _reminder: Reminder::new(prefix::leftovers(&name, &access, &prefix)),
         };
         let description = Description {
@@ -149,19 +145,6 @@ impl Remote {
         };
         let security = access.security.clone();
         Ok((remote, Reach { description, prefix, security, binary_endpoints, access }))
-    }
-
-    pub(super) fn usage(&self, access: &Access) -> Vec<Usage> {
-        let of_member = |(member, peak): (usize, &AtomicU64)| {
-            let usage = Usage::of_metrics(&access.scrape(member));
-            let raise = |bytes: u64| peak.fetch_max(bytes, Ordering::Relaxed).max(bytes);
-            Usage { peak_resident_bytes: usage.resident_bytes.map(raise), ..usage }
-        };
-        self.peaks_bytes.iter().enumerate().map(of_member).collect()
-    }
-
-    pub(super) fn reset_peak_memory(&self) {
-        self.peaks_bytes.iter().for_each(|peak| peak.store(0, Ordering::Relaxed));
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::metrics::Metrics;
 use crate::error::{BenchError, io_error};
-use crate::host::{field, read, size_field};
+use crate::host;
 
 /// What one member, or several together, have used since they started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,8 +18,6 @@ pub struct Usage {
     pub cpu: Option<Duration>,
     /// Resident memory, including mapped files.
     pub resident_bytes: Option<u64>,
-    /// The most resident memory. For a remote member, it is the largest sample.
-    pub peak_resident_bytes: Option<u64>,
     /// Bytes written directly, plus the page cache that was made dirty, in whole folios. It leaves
     /// out the file system's journal, and is unknown for remote members and in memory.
     pub written_bytes: Option<u64>,
@@ -27,12 +25,8 @@ pub struct Usage {
 
 impl Usage {
     /// A process that has not run.
-    pub(super) const ZERO: Usage = Usage {
-        cpu: Some(Duration::ZERO),
-        resident_bytes: Some(0),
-        peak_resident_bytes: Some(0),
-        written_bytes: Some(0),
-    };
+    pub(super) const ZERO: Usage =
+        Usage { cpu: Some(Duration::ZERO), resident_bytes: Some(0), written_bytes: Some(0) };
 
     /// The CPU time and the writes since `before`, with the memory of `self`. A counter that fell,
     /// because a remote member restarted, is unknown.
@@ -52,29 +46,24 @@ impl Usage {
         Usage {
             cpu: self.cpu.zip(other.cpu).and_then(|(a, b)| a.checked_add(b)),
             resident_bytes: add(self.resident_bytes, other.resident_bytes),
-            peak_resident_bytes: add(self.peak_resident_bytes, other.peak_resident_bytes),
             written_bytes: add(self.written_bytes, other.written_bytes),
         }
     }
 
     pub(super) fn of_process(process: u32) -> Usage {
-        let status = read(format!("/proc/{process}/status")).unwrap_or_default();
-        let io = read(format!("/proc/{process}/io")).unwrap_or_default();
+        let files = host::process(process);
         Usage {
             cpu: cpu_time_of(process).ok(),
-            resident_bytes: size_field(&status, "VmRSS"),
-            peak_resident_bytes: size_field(&status, "VmHWM"),
-            written_bytes: field(&io, "write_bytes").and_then(|bytes| bytes.parse().ok()),
+            resident_bytes: files.as_ref().and_then(|it| Some(it.status().ok()?.vmrss? << 10)),
+            written_bytes: files.and_then(|it| Some(it.io().ok()?.write_bytes)),
         }
     }
 
     pub(super) fn of_metrics(metrics: &Metrics) -> Usage {
         let cpu_s = metrics.number("process_cpu_seconds_total");
-        let resident_bytes = metrics.count("process_resident_memory_bytes");
         Usage {
             cpu: cpu_s.and_then(|cpu_s| Duration::try_from_secs_f64(cpu_s).ok()),
-            resident_bytes,
-            peak_resident_bytes: resident_bytes,
+            resident_bytes: metrics.count("process_resident_memory_bytes"),
             written_bytes: None,
         }
     }

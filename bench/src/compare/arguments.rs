@@ -5,8 +5,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::RangedU64ValueParser;
-
+use crate::arguments::{count, latency, members, seconds, tick};
 use crate::client::{Protocol, SecurityFlags};
 use crate::load::Distribution;
 
@@ -84,7 +83,7 @@ pub struct Arguments {
     pub rounds: Option<usize>,
     /// The shortest round; the main workloads run two or three times as long, and the steady ones up
     /// to 30 times [default: 1, or 0.2 with --quick]
-    #[arg(long, value_parser = seconds, help_heading = LOAD)]
+    #[arg(long, value_parser = seconds(0.05, 3600.0), help_heading = LOAD)]
     pub seconds: Option<Duration>,
     /// The protocols for corestone; etcd is always measured over gRPC
     #[arg(long, value_name = "NAME,...", default_value = "grpc,binary", value_delimiter = ',')]
@@ -169,29 +168,6 @@ impl Arguments {
     pub(super) fn keys(&self) -> u64 {
         self.keys.unwrap_or(if self.quick { 10_000 } else { 100_000 }) as u64
     }
-}
-
-pub(crate) fn count(min: u64, max: u64) -> RangedU64ValueParser<usize> {
-    RangedU64ValueParser::new().range(min..=max)
-}
-
-pub(crate) fn members(text: &str) -> Result<usize, &'static str> {
-    text.parse().ok().filter(|size| [1, 3].contains(size)).ok_or("expected 1 or 3")
-}
-
-pub(crate) fn seconds(text: &str) -> Result<Duration, &'static str> {
-    let seconds = text.parse().ok().filter(|seconds| (0.05..=3600.0).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or("expected a number from 0.05 to 3600")
-}
-
-fn latency(text: &str) -> Result<Duration, &'static str> {
-    let time = text.parse::<jiff::SignedDuration>().ok().filter(|time| time.is_positive());
-    time.map(|time| time.unsigned_abs()).ok_or("expected a time with its unit, such as 10ms")
-}
-
-pub(crate) fn tick(text: &str) -> Result<Duration, &'static str> {
-    let time = latency(text).ok().filter(|time| *time <= Duration::from_millis(100));
-    time.ok_or("expected a time of at most 100ms, such as 1ms")
 }
 
 /// The command line as the report shows it: `--password` and the password in `--user` are masked.

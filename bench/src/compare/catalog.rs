@@ -326,7 +326,7 @@ impl Workload {
             _ if self.method == Method::Rest => "second",
             _ if self.method == Method::Resume(Start::Replay) => "event",
             _ if matches!(self.method, Method::Resume(_)) => "catch-up",
-            Operation::Put | Operation::Watch { .. } => "put",
+            Operation::Put | Operation::RefusedPut | Operation::Watch { .. } => "put",
             Operation::Get | Operation::SerializableGet => "get",
             Operation::Swap => "swap",
             Operation::List { .. } => "list",

@@ -198,7 +198,8 @@ impl<'a> Contender<'a> {
         for pass in 0..AGING_PASSES {
             // The rounds take the sequences from 0 upward.
             let data = plan.data.reseeded(u16::MAX - pass);
-            put_all(Plan { calls: Some(data.keys().div_ceil(2)), data, ..plan.clone() })?;
+            let calls = data.keys().div_ceil(2);
+            Plan { data, ..plan.clone() }.complete(calls)?;
             self.compact()?;
         }
         Ok(())
@@ -313,13 +314,6 @@ impl<'a> Contender<'a> {
 
 /// Writes the keys of the plan's data set in turn, each in a revision of its own.
 fn write_history(plan: Plan, revisions: u64) -> Result<(), BenchError> {
-    let (calls, data) = (Some(revisions), plan.data.ordered(Distribution::Ascending));
-    put_all(Plan { calls, data, connections: 16, ..plan })
-}
-
-/// Makes all the calls of a plan, of which none may fail.
-fn put_all(plan: Plan) -> Result<(), BenchError> {
-    let tally = plan.start()?.join()?;
-    let error = |failure| BenchError::Call(format!("writing the history: {failure}"));
-    tally.failure.map(error).map_or(Ok(()), Err)
+    let data = plan.data.ordered(Distribution::Ascending);
+    Plan { data, connections: 16, ..plan }.complete(revisions)
 }

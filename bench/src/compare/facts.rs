@@ -69,8 +69,8 @@ pub(super) fn cluster(
 ) -> Result<ClusterRecord, BenchError> {
     let cluster = &contender.cluster;
     let idle_memory_bytes = cluster.usage().resident_bytes;
-    let round_trips = if cluster.is_local() { Vec::new() } else { cluster.network_floor()? };
-    let round_trip = Spread::of(round_trips.iter().map(|trip| trip.median_us));
+    let round_trips = if cluster.is_local() { Vec::new() } else { cluster.network_floor_us()? };
+    let round_trip = Spread::of(round_trips);
     let evidence = cluster.flush_evidence(puts, disk_floor)?;
     Ok(ClusterRecord {
         setup: contender.setup,

@@ -39,7 +39,6 @@ use std::path::Path;
 use std::time::Instant;
 
 pub use arguments::Arguments;
-pub(crate) use arguments::{count, members, seconds, tick};
 pub(crate) use facts::host;
 pub(crate) use window::latency;
 

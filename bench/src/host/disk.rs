@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::read;
-use super::storage::Mount;
+use super::storage::mount_of;
 
 /// The unit of the kernel's counts, whatever the disk's own sectors are.
 const SECTOR_BYTES: u64 = 512;
@@ -60,7 +60,8 @@ impl Disk {
             Path::new(&format!("/sys/dev/block/{major}:{minor}")).canonicalize().ok()
         };
         // Btrfs gives its files a device number that is no disk's.
-        let of_source = || in_sys(std::fs::metadata(Mount::of(directory)?.source).ok()?.rdev());
+        let of_source =
+            || in_sys(std::fs::metadata(mount_of(directory)?.mount_source?).ok()?.rdev());
         let device = directory.metadata().ok().and_then(|metadata| in_sys(metadata.dev()));
         let mut disks = device.or_else(of_source).map_or_else(Vec::new, lowest_devices);
         disks.sort();

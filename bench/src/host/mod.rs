@@ -8,13 +8,15 @@ mod storage;
 
 use std::path::Path;
 
+use procfs::process::Process;
+use procfs::{CpuInfo, Current, Meminfo};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::disk::{Disk, DiskCounters};
 pub(crate) use self::stolen::Stolen;
 pub use self::stolen::{STOLEN_SHARE_MAX, is_stolen};
 pub use self::storage::Storage;
-pub(crate) use self::storage::free_bytes;
+pub(crate) use self::storage::{free_bytes, mounts};
 use crate::affinity::Cores;
 
 /// The processor, memory and kernel.
@@ -40,33 +42,34 @@ impl Host {
     /// Describes this machine.
     pub fn describe() -> Host {
         let cpus = Cores::allowed().map_or(vec![0], |cores| cores.of_member(0).to_vec());
-        let cpuinfo = read("/proc/cpuinfo").unwrap_or_default();
+        let cpuinfo = CpuInfo::current().ok();
         let system = rustix::system::uname();
         let governor = format!("/sys/devices/system/cpu/cpu{}/cpufreq/scaling_governor", cpus[0]);
         Host {
-            cpu_model: cpu_model(&cpuinfo),
+            cpu_model: cpuinfo.as_ref().and_then(cpu_model),
             cpus: cpus.len(),
-            memory_bytes: read("/proc/meminfo").and_then(|text| size_field(&text, "MemTotal")),
+            memory_bytes: Meminfo::current().ok().map(|memory| memory.mem_total),
             kernel: system.release().to_string_lossy().into_owned(),
             architecture: system.machine().to_string_lossy().into_owned(),
-            virtualization: virtualization(&cpuinfo),
+            virtualization: virtualization(cpuinfo.as_ref()),
             governor: read(governor),
         }
     }
 }
 
-fn cpu_model(cpuinfo: &str) -> Option<String> {
+fn cpu_model(cpuinfo: &CpuInfo) -> Option<String> {
+    let field = |name| cpuinfo.get_field(0, name);
     // Arm kernels give numbers instead of a name.
     let numbers = || {
-        let (maker, part) = (field(cpuinfo, "CPU implementer")?, field(cpuinfo, "CPU part")?);
+        let (maker, part) = (field("CPU implementer")?, field("CPU part")?);
         Some(format!("Arm, implementer {maker}, part {part}"))
     };
-    field(cpuinfo, "model name").map(str::to_owned).or_else(numbers)
+    field("model name").map(str::to_owned).or_else(numbers)
 }
 
-fn virtualization(cpuinfo: &str) -> Option<String> {
-    let mut flags = field(cpuinfo, "flags").unwrap_or_default().split(' ');
-    let is_guest = flags.any(|flag| flag == "hypervisor") || read("/sys/hypervisor/type").is_some();
+fn virtualization(cpuinfo: Option<&CpuInfo>) -> Option<String> {
+    let flags = cpuinfo.and_then(|it| it.flags(0)).unwrap_or_default();
+    let is_guest = flags.contains(&"hypervisor") || read("/sys/hypervisor/type").is_some();
     let machine = is_guest.then(|| match read("/sys/class/dmi/id/sys_vendor") {
         Some(vendor) => format!("virtual machine ({vendor})"),
         None => "virtual machine".to_owned(),
@@ -85,27 +88,22 @@ pub(crate) fn read(path: impl AsRef<Path>) -> Option<String> {
     Some(String::from_utf8_lossy(&text).trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-/// The value of the first `name: value` line of a file in /proc.
-pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let mut fields = text.lines().filter_map(|line| line.split_once(':'));
-    fields.find(|(key, _)| key.trim_end() == name).map(|(_, value)| value.trim())
-}
-
-/// The bytes in a `name: 123 kB` line of a file in /proc.
-pub(crate) fn size_field(text: &str, name: &str) -> Option<u64> {
-    Some(field(text, name)?.strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
+/// The files of a process in /proc, while it exists.
+pub(crate) fn process(id: u32) -> Option<Process> {
+    Process::new(id.cast_signed()).ok()
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+
     use super::*;
 
     #[test]
-    fn fields_are_matched_by_their_whole_name() {
-        let x86 = "model\t\t: 17\nmodel name\t: Fast CPU: 9\nMemTotal:   2 kB";
-        assert_eq!(cpu_model(x86).unwrap(), "Fast CPU: 9");
-        assert_eq!((size_field(x86, "MemTotal"), size_field(x86, "Mem")), (Some(2048), None));
-        let arm = "CPU implementer\t: 0x41\nCPU part\t: 0xd0c";
-        assert_eq!(cpu_model(arm).unwrap(), "Arm, implementer 0x41, part 0xd0c");
+    fn a_processor_has_a_name_or_numbers() {
+        let model = |text: &str| cpu_model(&CpuInfo::from_read(text.as_bytes()).unwrap()).unwrap();
+        assert_eq!(model("processor: 0\nmodel\t\t: 17\nmodel name\t: Fast CPU 9"), "Fast CPU 9");
+        let arm = "processor: 0\nCPU implementer\t: 0x41\nCPU part\t: 0xd0c";
+        assert_eq!(model(arm), "Arm, implementer 0x41, part 0xd0c");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::read;
+use procfs::{CurrentSI, KernelStats};
 
 /// Above this share of stolen time, latencies say more about the machine than about the server.
 pub const STOLEN_SHARE_MAX: f64 = 0.02;
@@ -14,12 +14,11 @@ pub(crate) struct Stolen(Vec<u64>);
 impl Stolen {
     /// Since the machine started.
     pub fn now() -> Stolen {
-        Stolen::parse(&read("/proc/stat").unwrap_or_default())
+        KernelStats::current().map(Stolen::of).unwrap_or_default()
     }
 
-    fn parse(stat: &str) -> Stolen {
-        let cpus = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
-        Stolen(cpus.filter_map(|line| line.split_whitespace().nth(8)?.parse().ok()).collect())
+    fn of(stat: KernelStats) -> Stolen {
+        Stolen(stat.cpu_time.iter().filter_map(|cpu| cpu.steal).collect())
     }
 
     pub fn since(&self, before: &Stolen) -> Stolen {
@@ -47,12 +46,15 @@ pub fn is_stolen(share: Option<f64>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI;
+
     use super::*;
 
     fn stat([first, second]: [u64; 2]) -> Stolen {
         let row = |name, stolen| format!("{name} 1 2 3 4 5 6 7 {stolen} 0 0\n");
         let rows = [row("cpu ", first + second), row("cpu0", first), row("cpu1", second)];
-        Stolen::parse(&(rows.concat() + "intr 1 2 3 4 5 6 7 999\n"))
+        let text = rows.concat() + "intr 1 2 3 4 5 6 7 999\nctxt 1\nbtime 1\nprocesses 1\n";
+        Stolen::of(KernelStats::from_read(text.as_bytes(), procfs::current_system_info()).unwrap())
     }
 
     #[test]

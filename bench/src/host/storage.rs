@@ -1,7 +1,9 @@
 //! Describes the file system and the disk that hold a directory.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
+use procfs::process::MountInfo;
 use serde::{Deserialize, Serialize};
 
 use super::{Disk, read};
@@ -35,19 +37,19 @@ impl Storage {
     /// Describes the storage of `directory`, which must exist.
     pub fn describe(directory: &Path) -> Storage {
         let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-        let mount = Mount::of(&directory);
+        let mount = mount_of(&directory);
         let disks = Disk::under(&directory);
         let names: Vec<String> = disks.iter().map(Disk::name).collect();
         let is_memory_disk = |name: &String| name.starts_with("zram") || name.starts_with("ram");
         let is_memory_mount =
-            |mount: &Mount| matches!(mount.file_system.as_str(), "tmpfs" | "ramfs" | "devtmpfs");
+            |mount: &MountInfo| matches!(mount.fs_type.as_str(), "tmpfs" | "ramfs" | "devtmpfs");
         let attribute = |name: &str| disks.first()?.attribute(name);
         Storage {
             directory: directory.display().to_string(),
             in_memory: mount.as_ref().is_some_and(is_memory_mount)
                 || names.iter().any(is_memory_disk),
-            file_system: mount.as_ref().map(|mount| mount.file_system.clone()),
-            mount_options: mount.map(|mount| mount.options),
+            file_system: mount.as_ref().map(|mount| mount.fs_type.clone()),
+            mount_options: mount.as_ref().map(options_of),
             device: (!names.is_empty()).then(|| names.join(", ")),
             model: attribute("device/model"),
             rotational: attribute("queue/rotational").map(|value| value == "1"),
@@ -65,36 +67,41 @@ pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
     Some(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
-/// A line of /proc/self/mountinfo.
-#[derive(Debug, PartialEq)]
-pub(super) struct Mount {
-    file_system: String,
-    options: String,
-    /// The path of the device, for file systems that have one.
-    pub(super) source: String,
+/// This process's mounts.
+pub(crate) fn mounts() -> Vec<MountInfo> {
+    parse_mounts(&read("/proc/self/mountinfo").unwrap_or_default())
 }
 
-impl Mount {
-    /// The mount that holds `directory`.
-    pub(super) fn of(directory: &Path) -> Option<Mount> {
-        Mount::find(&read("/proc/self/mountinfo")?, &directory.canonicalize().ok()?)
-    }
+/// procfs would refuse the whole table for one path that is not UTF-8, and keeps the escapes in paths.
+fn parse_mounts(mountinfo: &str) -> Vec<MountInfo> {
+    let unescaped = |mount: MountInfo| MountInfo {
+        root: unescape(&mount.root),
+        mount_point: unescape(&mount.mount_point.to_string_lossy()).into(),
+        mount_source: mount.mount_source.as_deref().map(unescape),
+        ..mount
+    };
+    mountinfo.lines().flat_map(MountInfo::from_line).map(unescaped).collect()
+}
 
-    fn find(mountinfo: &str, directory: &Path) -> Option<Mount> {
-        let holders = mountinfo.lines().filter_map(|line| {
-            let (before, after) = line.split_once(" - ")?;
-            let (mut before, mut after) = (before.split(' '), after.split(' '));
-            let point = unescape(before.nth(4)?);
-            let (file_system, source) = (after.next()?.to_owned(), unescape(after.next()?));
-            let mut options: Vec<&str> = before.next()?.split(',').collect();
-            // The file system's options begin with `rw` or `ro` again.
-            options.extend(after.next()?.split(',').skip(1));
-            let mount = Mount { file_system, options: options.join(","), source };
-            directory.starts_with(&point).then_some((point.len(), mount))
-        });
-        // Of several mounts at one point, this takes the last, which hides the others.
-        holders.max_by_key(|(length, _)| *length).map(|(_, mount)| mount)
-    }
+/// The mount that holds `directory`.
+pub(super) fn mount_of(directory: &Path) -> Option<MountInfo> {
+    holder(mounts(), &directory.canonicalize().ok()?)
+}
+
+fn holder(mounts: Vec<MountInfo>, directory: &Path) -> Option<MountInfo> {
+    let holders = mounts.into_iter().filter(|mount| directory.starts_with(&mount.mount_point));
+    // Of several mounts at one point, this takes the last, which hides the others.
+    holders.max_by_key(|mount| mount.mount_point.as_os_str().len())
+}
+
+/// The options of a mount and of its file system, in alphabetical order.
+fn options_of(mount: &MountInfo) -> String {
+    let options = mount.mount_options.iter().chain(&mount.super_options);
+    let options = options.map(|(name, value)| match value {
+        Some(value) => format!("{name}={value}"),
+        None => name.clone(),
+    });
+    Vec::from_iter(BTreeSet::from_iter(options)).join(",")
 }
 
 fn unescape(path: &str) -> String {
@@ -111,9 +118,10 @@ mod tests {
         let mountinfo = "1 0 8:1 / / rw,noatime shared:1 - ext4 /dev/sda1 rw,discard\n\
                          2 1 8:2 / /my\\040data rw - xfs /dev/sda2 rw\n\
                          3 2 0:9 / /my\\040data rw - tmpfs none rw,size=8k";
-        let find = |directory| Mount::find(mountinfo, Path::new(directory)).unwrap();
-        assert_eq!(find("/my data/x").file_system, "tmpfs");
+        let find = |directory| holder(parse_mounts(mountinfo), Path::new(directory)).unwrap();
+        assert_eq!(find("/my data/x").fs_type, "tmpfs");
         let root = find("/my database");
-        assert_eq!((&*root.source, &*root.options), ("/dev/sda1", "rw,noatime,discard"));
+        assert_eq!(root.mount_source.as_deref(), Some("/dev/sda1"));
+        assert_eq!(options_of(&root), "discard,noatime,rw");
     }
 }

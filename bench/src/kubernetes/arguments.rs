@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::model::Model;
 use super::results::Operation;
+use crate::arguments::{Servers, count, members, seconds};
 use crate::cluster::{Kind, LocalOptions, Program, Protection};
-use crate::compare::{count, members, seconds};
 
 /// Find the largest Kubernetes cluster that corestone and etcd each sustain
 #[derive(Debug, clap::Args)]
@@ -21,9 +21,8 @@ pub struct Arguments {
     #[arg(long, value_name = "N", conflicts_with = "nodes")]
     #[arg(value_parser = count(1, NODES_MAX.into()))]
     max_nodes: Option<usize>,
-    /// The corestone binary [default: beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) servers: Servers,
     /// The etcd binary [default: etcd in PATH]
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
@@ -33,9 +32,6 @@ pub struct Arguments {
     /// Measure only etcd
     #[arg(long, conflicts_with_all = ["corestone", "without_etcd", "flags"])]
     without_corestone: bool,
-    /// Where the members keep their data. This chooses the disk that is measured
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    pub(super) directory: PathBuf,
     /// Also write the results to this file, after each trial
     #[arg(long, value_name = "FILE")]
     pub(super) json: Option<PathBuf>,
@@ -51,7 +47,7 @@ pub struct Arguments {
     limit_mib: Option<usize>,
     /// How long a trial measures. The compaction interval is a third of that, and the warm-up two
     /// thirds [default: 900; scaled: 180]
-    #[arg(long, value_name = "S", value_parser = seconds)]
+    #[arg(long, value_name = "S", value_parser = seconds(0.05, 3600.0))]
     pub(super) seconds: Option<Duration>,
     /// Also do this under the load of each trial
     #[arg(long, value_name = "OPERATION")]
@@ -63,7 +59,7 @@ pub struct Arguments {
 
 impl Arguments {
     pub(super) fn programs(&self) -> impl Iterator<Item = Program> {
-        let corestone = Program::corestone(self.corestone.clone());
+        let corestone = self.servers.corestone();
         let etcd = Program::Etcd(self.etcd.clone().unwrap_or("etcd".into()));
         let all = [(corestone, self.without_corestone), (etcd, self.without_etcd)];
         all.into_iter().filter_map(|(program, is_omitted)| (!is_omitted).then_some(program))
@@ -118,7 +114,7 @@ impl Arguments {
             program: program.clone(),
             members: self.members(),
             cores,
-            directory: self.directory.clone(),
+            directory: self.servers.directory.clone(),
             protection: Protection::Tls,
             flags,
         }

@@ -3,6 +3,9 @@
 //! The requests of one millisecond leave together, and a resource's writes share few connections.
 //! The number of system calls therefore grows much more slowly than the number of nodes.
 //!
+//! It shares the connections and the histograms of `crate::load`, but not its pacing. That has one rate and one
+//! histogram for a load, whereas the model has a phase for each node and a bound for each kind of request.
+//!
 //! Invariants:
 //! - A key has at most one write in flight. Later ones wait, and keep their due time.
 //! - At most `IN_FLIGHT_MAX` requests are held. A backlog stays in the schedule and costs no memory.

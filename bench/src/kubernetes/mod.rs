@@ -81,12 +81,12 @@ impl Run<'_> {
             Ok(Server { name, version: program.version()?, variables, ..Server::default() })
         };
         let servers = arguments.programs().map(describe).collect::<Result<_, BenchError>>()?;
-        check_directory(&arguments.directory, 2 * monitor::FREE_BYTES_MIN)?;
+        check_directory(&arguments.servers.directory, 2 * monitor::FREE_BYTES_MIN)?;
         raise_file_limit(members * model::API_SERVERS * api_server::CLIENTS)?;
         let cgroups = limit_bytes.map(|_| Cgroups::open()).transpose().map_err(|error| {
             BenchError::Usage(format!("{error} To run without a limit, pass --limit-mib 0."))
         })?;
-        let storage = Storage::describe(&arguments.directory);
+        let storage = Storage::describe(&arguments.servers.directory);
         let server_cores = arguments.server_cores(cores.count());
         let mut results = Results {
             format_version: FORMAT_VERSION,

@@ -12,7 +12,7 @@ use crate::cluster::member::Member;
 use crate::cluster::{Cluster, Usage, allocated_size_bytes};
 use crate::error::BenchError;
 use crate::host::free_bytes;
-use crate::report::units::bytes;
+use crate::report::units::size;
 
 /// It must stay on the generator's thread.
 pub(super) struct Monitor<'a> {
@@ -78,8 +78,7 @@ impl<'a> Monitor<'a> {
             Some(..FREE_BYTES_MIN) => "and the disk is almost full",
             _ => return Ok(()),
         };
-        Err(Criterion::DiskSpace
-            .failure(format!("the files reached {}, {limit}", bytes(total as f64))))
+        Err(Criterion::DiskSpace.failure(format!("the files reached {}, {limit}", size(total))))
     }
 
     pub fn check_members(&self) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use super::results::{Capacity, Operation, Phase, Request, Results, Server, Trial};
 use crate::client::printable;
 use crate::report::align;
-use crate::report::units::{bytes, count, counted, duration, number, or_unknown, percent, seconds};
+use crate::report::units::{count, counted, duration, number, or_unknown, percent, seconds, size};
 
 impl Request {
     pub(super) fn name(self) -> &'static str {
@@ -141,10 +141,6 @@ fn measurements(trial: &Trial) -> String {
 
 fn indented(lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().map(|line| format!("    {}\n", printable(line.trim_end()))).collect()
-}
-
-fn size(size_bytes: u64) -> String {
-    bytes(size_bytes as f64)
 }
 
 #[cfg(test)]

@@ -45,25 +45,25 @@ pub(super) fn run<'a>(run: &mut Run<'a>, first: &mut Server<'a>) -> Result<(), B
 }
 
 fn add_member<'a>(run: &Run<'a>, first: &Server<'a>) -> Result<Server<'a>, BenchError> {
-    check_directory(&first.options.directory, first.store_bytes()? + MEMBER_BYTES)?;
+    check_directory(&first.options.servers.directory, first.store_bytes()? + MEMBER_BYTES)?;
     // A kept store has the peer URL, and perhaps the learner, of an earlier run.
     remove_learners(first)?;
     let [_, peer_url, _] = first.member.urls();
     let id = first.call(Connection::status)?.member_id;
     let update = MemberUpdateRequest { id, peer_urls: vec![peer_url] };
-    first.client()?.call::<_, ()>("/etcdserverpb.Cluster/MemberUpdate", &update)?;
+    first.member.client()?.call::<_, ()>("/etcdserverpb.Cluster/MemberUpdate", &update)?;
 
     let cgroup = run.cgroup()?;
 
     let joiner = first.member.joiner()?;
     let add = MemberAddRequest { peer_urls: vec![joiner.peer_url()], is_learner: true };
-    first.client()?.call::<_, MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add)?;
+    first.member.client()?.call::<_, MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add)?;
     let member = joiner.launch(Placement::within(&cgroup))?;
     Ok(Server::new(member, cgroup, first.options, first.data.clone()))
 }
 
 fn remove_learners(server: &Server<'_>) -> Result<(), BenchError> {
-    let mut client = server.client()?;
+    let mut client = server.member.client()?;
     for learner in client.members()?.iter().filter(|member| member.is_learner) {
         let remove = MemberRemoveRequest { id: learner.id };
         client.call::<_, ()>("/etcdserverpb.Cluster/MemberRemove", &remove)?;
@@ -79,7 +79,7 @@ fn catch_up(first: &Server<'_>, second: &Server<'_>) -> Result<Phase, BenchError
     let mut last_error = String::new();
     let waited = poll(first.options.timeout(), || {
         first.member.check().and_then(|()| second.member.check())?;
-        let read = second.client().and_then(|mut client| {
+        let read = second.member.client().and_then(|mut client| {
             client.set_timeout(Duration::from_secs(2));
             client.call::<_, RangeResponse>(RANGE, &request)
         });
@@ -95,7 +95,7 @@ fn catch_up(first: &Server<'_>, second: &Server<'_>) -> Result<Phase, BenchError
 /// Compares runs of keys all over the store: their values, their revisions, and the number of keys
 /// that follow them.
 fn compare(first: &Server<'_>, second: &Server<'_>) -> Result<Phase, BenchError> {
-    let (mut clients, mut keys) = ([first.client()?, second.client()?], 0);
+    let (mut clients, mut keys) = ([first.member.client()?, second.member.client()?], 0);
     let stride = first.data.keys().div_ceil(SAMPLES).max(SAMPLE_KEYS);
     for slot in (0..first.data.keys()).step_by(stride as usize) {
         interrupt::check()?;

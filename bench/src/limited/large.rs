@@ -13,10 +13,11 @@ use super::results::Phase;
 use super::run::Run;
 use super::server::Server;
 use super::{catch_up, phases};
+use crate::arguments::count;
 use crate::client::{Connection, Consistency, printable};
 use crate::cluster::member::{Member, Placement};
 use crate::cluster::{allocated_size_bytes, drop_from_cache, unusable_directory};
-use crate::compare::{count, print};
+use crate::compare::print;
 use crate::error::BenchError;
 use crate::load::{Operation, Plan};
 
@@ -69,8 +70,8 @@ enum Choice {
 /// If the host or the input is unsuitable, a phase fails, or the run is interrupted.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let (options, data) = (&arguments.options, arguments.options.data(arguments.keys));
-    let version = options.corestone().version()?;
-    let kept = arguments.keep.then(|| options.directory.join(KEPT_DIRECTORY));
+    let version = options.servers.corestone().version()?;
+    let kept = arguments.keep.then(|| options.servers.directory.join(KEPT_DIRECTORY));
     let kept_bytes = kept.as_deref().and_then(|it| allocated_size_bytes(it).ok()).unwrap_or(0);
     let copies = 1 + u64::from(arguments.phases.contains(&Choice::CatchUp));
     let disk_bytes = (copies * (MEMBER_BYTES + stored_bytes(&data))).saturating_sub(kept_bytes);
@@ -95,7 +96,7 @@ fn open<'a>(
         drop_from_cache(kept)?;
         print(&format!("The store stays in {}.\n", printable(&kept.to_string_lossy())));
     }
-    let (program, cgroup) = (options.corestone(), run.cgroup()?);
+    let (program, cgroup) = (options.servers.corestone(), run.cgroup()?);
     let placement = Placement { kept: kept.clone(), ..Placement::within(&cgroup) };
     let member = Member::launch_at(&options.member(program.clone(), &data), placement)?;
     let mut server = Server::new(member, cgroup, options, data);
@@ -103,7 +104,7 @@ fn open<'a>(
     let meter = Meter::with_launched(&[], Some(&server), None);
     let started = server.member.wait_until_ready_within(options.timeout());
     run.require("start", Ok(meter.finish(&[&server], started.map(|()| Phase::default()))))?;
-    match (server.client()?.count_prefix(server.data.prefix().as_bytes())?, &kept) {
+    match (server.member.client()?.count_prefix(server.data.prefix().as_bytes())?, &kept) {
         (keys @ 1.., Some(kept)) => check_kept(&server, keys.cast_unsigned(), kept)?,
         _ => run.require("fill", phases::fill(&server))?,
     }
@@ -151,7 +152,7 @@ fn run_phase<'a>(
 
 /// Kills the member during random puts, and times its start. No revision may be lost.
 fn restart(server: &mut Server<'_>) -> Result<Phase, BenchError> {
-    let load = server.random(Operation::Put)?.start()?;
+    let load = server.random(Operation::Put).start()?;
     server.wait(server.options.seconds / 2)?;
     let revision = server.revision()?;
     server.member.kill()?;
@@ -164,7 +165,7 @@ fn restart(server: &mut Server<'_>) -> Result<Phase, BenchError> {
 }
 
 fn overwrite(server: &Server<'_>, puts: u64) -> Result<Phase, BenchError> {
-    let plan = Plan { calls: Some(puts), ..server.random(Operation::Put)? };
+    let plan = Plan { calls: Some(puts), ..server.random(Operation::Put) };
     let meter = Meter::start(&[server], Some(server.read_hot_key()?));
     let work = plan.start().and_then(|load| {
         while !load.is_finished() {

@@ -9,9 +9,10 @@ use super::phases;
 use super::results::{self, Ratios, Results, Usage};
 use super::run::Run;
 use super::server::Server;
+use crate::arguments::count;
 use crate::cluster::member::Member;
 use crate::cluster::{Kind, Program, go_heap_limit, go_settings};
-use crate::compare::{count, print};
+use crate::compare::print;
 use crate::error::BenchError;
 use crate::load::{DataSet, Distribution, Operation, Plan};
 use crate::report::{align, units};
@@ -42,7 +43,7 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let options = &arguments.options;
     let etcd = Program::Etcd(arguments.etcd.clone().unwrap_or("etcd".into()));
-    let programs = [Some(options.corestone()), (!arguments.without_etcd).then_some(etcd)];
+    let programs = [Some(options.servers.corestone()), (!arguments.without_etcd).then_some(etcd)];
     let versioned = |program: Program| program.version().map(|version| (program, version));
     let programs: Vec<_> =
         programs.into_iter().flatten().map(versioned).collect::<Result<_, _>>()?;
@@ -102,9 +103,8 @@ fn limit_heap(run: &mut Run<'_>, server: &mut Server<'_>) {
 fn force_snapshot(server: &Server<'_>) -> Result<(), BenchError> {
     let data = DataSet::new("padding/", 1, [0, 0], Distribution::Uniform);
     // A store with fewer keys has only a few transactions.
-    let calls = Some(server.data.keys().min(ETCD_SNAPSHOT_ENTRIES * 11 / 10));
-    let plan = Plan { calls, ..Plan::new(vec![server.endpoint()?], Operation::Put, data) };
-    plan.start()?.join()?.failure.map_or(Ok(()), |text| Err(BenchError::Call(text)))
+    let calls = server.data.keys().min(ETCD_SNAPSHOT_ENTRIES * 11 / 10);
+    Plan::new(vec![server.member.endpoint()], Operation::Put, data).complete(calls)
 }
 
 fn ratios(servers: &[results::Server]) -> Option<Ratios> {

@@ -12,13 +12,11 @@ use std::time::{Duration, Instant};
 
 use super::results::{Calls, Phase, Usage};
 use super::server::Server;
-use crate::client::Security;
 use crate::cluster::cgroup::{Charge, Gauge};
-use crate::cluster::metrics::Metrics;
 use crate::cluster::{cpu_time_of, poll};
 use crate::compare::latency;
 use crate::error::BenchError;
-use crate::host::{field, read};
+use crate::host;
 use crate::load::{Running, Tally};
 
 pub(super) const CHECKPOINTS: &str = "corestone_checkpoints_total";
@@ -146,20 +144,19 @@ impl Reading {
             return Reading::default();
         }
         let process = server.member.process();
-        let io = read(format!("/proc/{process}/io")).unwrap_or_default();
-        let bytes = |name| field(&io, name)?.parse().ok();
+        let io = host::process(process).and_then(|it| it.io().ok());
         Reading {
             process: Some(process),
             cpu_us: cpu_time_of(process).ok().map(|time| time.as_micros() as u64),
-            read_bytes: bytes("read_bytes"),
-            written_bytes: bytes("write_bytes"),
+            read_bytes: io.map(|io| io.read_bytes),
+            written_bytes: io.map(|io| io.write_bytes),
         }
     }
 }
 
 fn scrape(server: &Server<'_>) -> BTreeMap<String, u64> {
-    let endpoint = server.endpoint().ok().filter(|_| server.is_running());
-    let metrics = endpoint.map(|it| Metrics::scrape(&it, &Security::default())).unwrap_or_default();
+    let metrics = server.is_running().then(|| server.member.metrics().ok());
+    let metrics = metrics.flatten().unwrap_or_default();
     let counter = |(name, _): &(&str, &str)| Some(((*name).to_owned(), metrics.count(name)?));
     COUNTERS.iter().filter_map(counter).collect()
 }

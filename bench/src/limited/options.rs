@@ -4,19 +4,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::arguments::{Servers, count, seconds};
 use crate::cluster::Program;
 use crate::cluster::member::MemberOptions;
-use crate::compare::{count, seconds};
 use crate::load::{DataSet, Distribution};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
-    /// The corestone binary [default: beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
-    /// Where the members keep their data. This chooses the disk that is measured
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    pub directory: PathBuf,
+    #[command(flatten)]
+    pub servers: Servers,
     /// Also write the results to this file, after each phase
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
@@ -30,7 +26,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = count(1, 1024))]
     pub server_cores: usize,
     /// How long gets and puts are measured, after a warm-up of a quarter of that
-    #[arg(long, value_name = "S", default_value = "20", value_parser = seconds)]
+    #[arg(long, value_name = "S", default_value = "20", value_parser = seconds(0.05, 3600.0))]
     pub seconds: Duration,
     /// How many seconds a start, a compaction, a backup or a catch-up may take
     #[arg(long, value_name = "S", default_value_t = 3600, value_parser = count(1, 1_000_000))]
@@ -41,10 +37,6 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub fn corestone(&self) -> Program {
-        Program::corestone(self.corestone.clone())
-    }
-
     pub fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout as u64)
     }
@@ -62,12 +54,7 @@ impl Options {
             // This is the default since etcd 3.6.
             Program::Etcd(_) => flags.push(format!("--snapshot-count={ETCD_SNAPSHOT_ENTRIES}")),
         }
-        MemberOptions {
-            program,
-            cores: self.server_cores,
-            directory: self.directory.clone(),
-            flags,
-        }
+        self.servers.member(program, self.server_cores, &flags)
     }
 }
 

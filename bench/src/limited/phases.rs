@@ -11,8 +11,8 @@ use crate::load::Operation;
 
 /// Writes the hot key, and then every key of the store, in transactions and in key order.
 pub(super) fn fill(server: &Server<'_>) -> Result<Phase, BenchError> {
-    server.hot_key()?.fill()?;
-    let plan = server.random(Operation::Put)?;
+    server.hot_key().fill()?;
+    let plan = server.random(Operation::Put);
     let meter = Meter::start(&[server], Some(server.read_hot_key()?));
     let work = plan.fill_in_order();
     let keys = Some(server.data.keys());
@@ -78,7 +78,7 @@ fn random_calls(
     operation: Operation,
     [warm_up, measured]: [Duration; 2],
 ) -> Result<Phase, BenchError> {
-    let (hot_key, load) = (server.read_hot_key()?, server.random(operation)?.start()?);
+    let (hot_key, load) = (server.read_hot_key()?, server.random(operation).start()?);
     server.wait(warm_up)?;
     let meter = Meter::start(&[server], Some(hot_key));
     load.begin_window();

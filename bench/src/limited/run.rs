@@ -30,8 +30,8 @@ impl<'a> Run<'a> {
         limit_mib: usize,
         disk_bytes: u64,
     ) -> Result<Run<'a>, BenchError> {
-        check_directory(&options.directory, disk_bytes)?;
-        let storage = Storage::describe(&options.directory);
+        check_directory(&options.servers.directory, disk_bytes)?;
+        let storage = Storage::describe(&options.servers.directory);
         if storage.in_memory {
             return Err(BenchError::Usage(format!(
                 "{} is in memory, so no page could be evicted; give --directory a place on a disk",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use net::etcd::proto::etcdserverpb::{StatusRequest, StatusResponse};
 
 use super::options::Options;
-use crate::client::{BlockingClient, CallError, Connection, Endpoint};
+use crate::client::{CallError, Connection};
 use crate::cluster::cgroup::{Cgroup, Gauge};
 use crate::cluster::member::Member;
 use crate::cluster::poll;
@@ -51,33 +51,14 @@ impl<'a> Server<'a> {
         !self.member.is_stopped() && self.member.check().is_ok()
     }
 
-    pub fn endpoint(&self) -> Result<Endpoint, BenchError> {
-        Endpoint::parse(&self.member.client_address())
-    }
-
-    pub fn client(&self) -> Result<BlockingClient, BenchError> {
-        BlockingClient::connect(&self.member.client_address())
-    }
-
     /// Makes a call that may take long. Ctrl-C ends the wait.
     pub fn call<T>(
         &self,
         call: impl AsyncFnOnce(&Connection) -> Result<T, CallError>,
     ) -> Result<T, BenchError> {
-        let interrupted = async {
-            while !interrupt::requested() {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        };
-        let mut client = self.client()?;
+        let mut client = self.member.client()?;
         client.set_timeout(self.options.timeout());
-        let result = client.run(async |connection| {
-            tokio::select! {
-                result = call(connection) => result.map(Some),
-                () = interrupted => Ok(None),
-            }
-        });
-        result?.ok_or(BenchError::Interrupted)
+        Ok(client.run(async |connection| Ok(interrupt::during(call(connection)).await))???)
     }
 
     pub fn status(&self) -> Result<StatusResponse, BenchError> {
@@ -99,27 +80,27 @@ impl<'a> Server<'a> {
     }
 
     /// A closed loop on random keys of the store.
-    pub fn random(&self, operation: Operation) -> Result<Plan, BenchError> {
+    pub fn random(&self, operation: Operation) -> Plan {
         let data = self.data.reseeded(self.loads.replace(self.loads.get().wrapping_add(1)));
-        Ok(Plan {
+        Plan {
             connections: self.options.clients.min(CONNECTIONS),
             pacing: Pacing::Closed { outstanding: self.options.clients },
-            ..Plan::new(vec![self.endpoint()?], operation, data)
-        })
+            ..Plan::new(vec![self.member.endpoint()], operation, data)
+        }
     }
 
     /// Gets of the hot key at a fixed rate, on their own connection. Its `fill` writes the key.
-    pub fn hot_key(&self) -> Result<Plan, BenchError> {
+    pub fn hot_key(&self) -> Plan {
         let data = DataSet::new("hot/", 1, [0, self.options.value_bytes], Distribution::Uniform);
-        Ok(Plan {
+        Plan {
             connections: 1,
             pacing: Pacing::Open { per_s: HOT_GETS_PER_S },
-            ..Plan::new(vec![self.endpoint()?], Operation::Get, data)
-        })
+            ..Plan::new(vec![self.member.endpoint()], Operation::Get, data)
+        }
     }
 
     pub fn read_hot_key(&self) -> Result<Running, BenchError> {
-        self.hot_key()?.start()
+        self.hot_key().start()
     }
 }
 

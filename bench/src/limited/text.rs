@@ -2,7 +2,7 @@
 
 use super::meter::COUNTERS;
 use super::results::{Calls, Phase, Results, Usage};
-use crate::report::units::{bytes, count, duration, or_unknown, rate, seconds};
+use crate::report::units::{bytes, count, duration, or_unknown, rate, seconds, size};
 
 pub(super) fn settings(results: &Results) -> String {
     format!(
@@ -70,10 +70,6 @@ fn resources(usage: &Usage) -> String {
         usage.read_bytes.map(|it| format!("read {}", size(it))),
         usage.written_bytes.map(|it| format!("wrote {}", size(it))),
     ])
-}
-
-fn size(size_bytes: u64) -> String {
-    bytes(size_bytes as f64)
 }
 
 fn list<const N: usize>(parts: [Option<String>; N]) -> String {

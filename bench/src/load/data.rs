@@ -6,6 +6,7 @@
 //! - Values are incompressible, and generating one copies nothing.
 
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use api::random::Random;
 use bytes::Bytes;
@@ -35,6 +36,8 @@ pub struct DataSet {
     value_sizes_bytes: RangeInclusive<usize>,
     distribution: Distribution,
     zipf: Zipf<f64>,
+    /// If set, calls use only the keys with these numbers, in turn.
+    subset: Option<Arc<[u64]>>,
     /// Determines the random keys.
     key_seed: u64,
     /// Every value is a slice of these random bytes.
@@ -59,6 +62,7 @@ impl DataSet {
             value_sizes_bytes: value_size_bytes..=value_size_bytes,
             distribution,
             zipf: Zipf::new(keys.max(1) as f64, ZIPF_EXPONENT).expect("both are in range"),
+            subset: None,
             key_seed: KEY_SEED,
             noise: noise_for(value_size_bytes),
             taken: 0,
@@ -82,6 +86,19 @@ impl DataSet {
     #[must_use]
     pub fn reseeded(&self, sequence: u16) -> DataSet {
         DataSet { key_seed: KEY_SEED ^ (u64::from(sequence) << 48), ..self.clone() }
+    }
+
+    /// Returns a copy whose calls skip the keys that `keep` refuses, and the number of keys that
+    /// remain. It is `None` if no key does.
+    pub fn only(&self, keep: impl Fn(&[u8]) -> bool) -> Option<(DataSet, u64)> {
+        let mut key = Vec::new();
+        let is_kept = |slot: &u64| {
+            self.write_key(*slot, &mut key);
+            keep(&key)
+        };
+        let slots: Arc<[u64]> = (0..self.keys).map(|it| self.slot(it)).filter(is_kept).collect();
+        let count = slots.len() as u64;
+        (0 < count).then(|| (DataSet { subset: Some(slots), ..self.clone() }, count))
     }
 
     /// The prefix of every key.
@@ -148,6 +165,9 @@ impl DataSet {
 
     /// The number of the key that call `index` uses.
     pub(super) fn slot(&self, index: u64) -> u64 {
+        if let Some(slots) = &self.subset {
+            return slots[index as usize % slots.len()];
+        }
         match self.distribution {
             Distribution::Uniform => Random::new(index ^ self.key_seed).below(self.keys),
             Distribution::Zipf => {

@@ -7,16 +7,19 @@ use std::time::Duration;
 use super::control::Job;
 use super::data::DataSet;
 use super::pacing::Pacing;
-use super::running::{Outcome, Running};
+use super::running::Running;
 use super::workloads::{fill, watch};
+use crate::affinity::run_on;
 use crate::client::{Endpoint, Protocol, Security};
-use crate::error::BenchError;
+use crate::error::{BenchError, io_error};
 
 /// What one call does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Writes one key.
     Put,
+    /// Writes keys until the server refuses one for lack of space.
+    RefusedPut,
     /// Reads one key, linearizably.
     Get,
     /// Reads one key from the member's own state.
@@ -175,17 +178,21 @@ impl Plan {
         Running::start(self, Job::Operation)
     }
 
-    /// Starts the load, measures one window after a warm-up, and stops it. `windows` holds both
-    /// durations.
+    /// Like [`Plan::start`], on the CPUs `cpus` and with the lowest priority. Another load may share
+    /// those CPUs, and must not wait for this one.
+    pub(crate) fn start_as_noise(self, cpus: &[usize]) -> Result<Running, BenchError> {
+        run_on(cpus, || {
+            rustix::process::nice(19).map_err(io_error("lowering the priority of the noise"))?;
+            self.start()
+        })
+    }
+
+    /// Makes `calls` calls.
     ///
     /// # Errors
-    /// The error that ended the load early, if any.
-    pub fn run(self, windows: [Duration; 2], processes: &[u32]) -> Result<Outcome, BenchError> {
-        let running = self.start()?;
-        let outcome = running.measure(windows, processes);
-        // If the load failed, report its error rather than the fact that it ended early.
-        running.stop()?;
-        outcome
+    /// If the plan is invalid, a call fails, or the process is interrupted.
+    pub fn complete(self, calls: u64) -> Result<(), BenchError> {
+        Plan { calls: Some(calls), ..self }.start()?.join()?.check()
     }
 
     /// Checks that the plan can run.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 
 use super::thread_time::ThreadTime;
+use crate::error::BenchError;
 use crate::host::Stolen;
 
 /// What a load recorded in one window.
@@ -85,6 +86,14 @@ impl Tally {
         let delay = self.send_delay(0.99);
         let was_late = Duration::from_millis(1) < delay && self.latency(0.99) < 2 * delay;
         was_late || 0.9 <= self.share_of(self.generator.runnable())
+    }
+
+    /// Checks that no call failed.
+    ///
+    /// # Errors
+    /// The first failure.
+    pub fn check(&self) -> Result<(), BenchError> {
+        self.failure.clone().map_or(Ok(()), |failure| Err(BenchError::Call(failure)))
     }
 
     /// Adds a later window, or another round.

@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use procfs::FromRead;
+use procfs::process::Schedstat;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The time that a thread has spent runnable.
@@ -57,8 +59,9 @@ impl ThreadClock {
     fn read_statistics(&self) -> Option<ThreadTime> {
         let mut buffer = [0; 80];
         let size = self.statistics.get()?.as_ref()?.read_at(&mut buffer, 0).ok()?;
-        let mut fields = std::str::from_utf8(&buffer[..size]).ok()?.split(' ');
-        let mut next = || fields.next()?.parse().ok().map(Duration::from_nanos);
-        Some(ThreadTime { running: next()?, waiting: next()? })
+        let times = Schedstat::from_read(&buffer[..size]).ok()?;
+        let [running, waiting] =
+            [times.sum_exec_runtime, times.run_delay].map(Duration::from_nanos);
+        Some(ThreadTime { running, waiting })
     }
 }

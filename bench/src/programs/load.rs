@@ -3,7 +3,7 @@
 //! [`crate::floor`]).
 //!
 //! Unless `--address` names running members, `load` starts members with empty data directories.
-//! The server binary is the `corestone` in the same directory as this program, unless `--program` or
+//! The server binary is the `corestone` in the same directory as this program, unless `--corestone` or
 //! `--etcd` names another. The members are pinned to `--cores` cores, and the load generator runs on
 //! the remaining cores. On running members, the keys stay, so that a later run can skip the fill.
 
@@ -14,8 +14,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use crate::affinity::{Cores, pin_to};
+use crate::arguments::{Servers, members, seconds, tick};
 use crate::client::{Endpoint, SecurityFlags};
-use crate::cluster::member::{Member, MemberOptions, Program, leader_of};
+use crate::cluster::member::{Member, Program, leader_of};
 use crate::cluster::raise_file_limit;
 use crate::error::BenchError;
 use crate::floor::{Floor, FloorProbe};
@@ -24,7 +25,8 @@ use crate::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Outcome, Pacing, Plan,
     Protocol, Running,
 };
-use crate::report::{self, median};
+use crate::report;
+use crate::statistics::median;
 
 /// The command line.
 #[derive(Debug, clap::Parser)]
@@ -47,16 +49,16 @@ pub struct Arguments {
     #[arg(long)]
     rate: Option<u32>,
     /// At a fixed rate, send the calls of each such time together, such as 1ms.
-    #[arg(long, value_parser = crate::compare::tick)]
+    #[arg(long, value_parser = tick)]
     tick: Option<Duration>,
     /// Number of generator threads [default: one for each core that the member does not use].
     #[arg(long)]
     threads: Option<usize>,
     /// Measured duration, in seconds.
-    #[arg(long, default_value = "5", value_parser = seconds)]
+    #[arg(long, default_value = "5", value_parser = seconds(0.0, 1e7))]
     seconds: Duration,
     /// Warm-up time before the measurement, in seconds.
-    #[arg(long, default_value = "1", value_parser = seconds)]
+    #[arg(long, default_value = "1", value_parser = seconds(0.0, 1e7))]
     warmup_seconds: Duration,
     /// Number of distinct keys [default: 100000; 10000 for kubernetes].
     #[arg(long)]
@@ -90,7 +92,7 @@ pub struct Arguments {
     locks: usize,
     /// For kubernetes: compact the whole store at this interval; 0 means never [default: 2; never
     /// with `--address`].
-    #[arg(long, value_parser = seconds)]
+    #[arg(long, value_parser = seconds(0.0, 1e7))]
     compact_seconds: Option<Duration>,
     /// Meanwhile, let this many more clients list `--listed-keys` keys, each in one response.
     #[arg(long, default_value_t = 0)]
@@ -107,21 +109,17 @@ pub struct Arguments {
     pid: Vec<u32>,
     #[command(flatten)]
     security: SecurityFlags,
-    /// Path of the corestone binary [default: the one next to this program].
-    #[arg(long)]
-    program: Option<PathBuf>,
     /// Start this etcd binary instead of corestone.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "corestone")]
     etcd: Option<PathBuf>,
     /// Number of members to start, 1 or 3. Connections are spread over them, beginning with the leader.
-    #[arg(long, default_value_t = 1, value_parser = crate::compare::members, conflicts_with = "address")]
+    #[arg(long, default_value_t = 1, value_parser = members, conflicts_with = "address")]
     members: usize,
     /// Number of cores that the started members share; 0 means all.
     #[arg(long, default_value_t = 1)]
     cores: usize,
-    /// Directory in which to create the member's data directory.
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
     /// Do not measure the latency floor (one durable write plus one loopback round trip).
     #[arg(long)]
     no_floor: bool,
@@ -170,13 +168,12 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     pin_to(ours)?;
     let mut processes = if members.is_empty() { arguments.pid.clone() } else { Vec::new() };
     for member in &members {
-        let address = match arguments.protocol {
-            Protocol::Grpc => member.client_address(),
-            Protocol::Binary => member.binary_address().ok_or_else(|| {
+        plan.endpoints.push(match arguments.protocol {
+            Protocol::Grpc => member.endpoint(),
+            Protocol::Binary => member.binary_endpoint().ok_or_else(|| {
                 BenchError::Usage("etcd has no binary protocol; use --protocol=grpc".to_owned())
             })?,
-        };
-        plan.endpoints.push(Endpoint::parse(&address)?);
+        });
         processes.push(member.process());
     }
     plan.check()?;
@@ -193,8 +190,9 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
         && plan.pacing == Pacing::Closed { outstanding: 1 }
         && lists.is_none()
         && !arguments.no_floor;
-    let probe =
-        has_floor.then(|| FloorProbe::new(&arguments.directory, theirs, ours)).transpose()?;
+    let probe = has_floor
+        .then(|| FloorProbe::new(&arguments.servers.directory, theirs, ours))
+        .transpose()?;
     let title = title(arguments.operation, &plan);
     let lists = lists.map(Plan::start).transpose()?;
     let running = plan.start()?;
@@ -288,11 +286,6 @@ impl Arguments {
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, &'static str> {
-    let seconds = text.parse().ok().filter(|seconds| (0.0..=1e7).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or("expected 0 to 10000000 seconds")
-}
-
 fn sizes(text: &str) -> Result<RangeInclusive<usize>, &'static str> {
     let (least, most) = text.split_once('-').unwrap_or((text, text));
     let sizes = least.parse().ok().zip(most.parse().ok()).map(|(least, most)| least..=most);
@@ -347,13 +340,12 @@ fn against_floor(running: &Running, probe: &FloorProbe<'_>) -> Result<String, Be
             "no request completed while the floor was being measured".to_owned(),
         ));
     }
-    let describe = |of: fn(&Floor) -> Duration| {
-        let times = turns.iter().map(|(_, floor)| of(floor).as_secs_f64());
-        let multiples = turns.iter().map(|(p50, floor)| p50.div_duration_f64(of(floor)));
-        let time = Duration::from_secs_f64(median(times.collect()));
-        format!("{} (p50 is {:.2} x)", report::us(time), median(multiples.collect()))
+    let describe = |of: fn(&Floor) -> f64| {
+        let time_us = median(turns.iter().map(|(_, floor)| of(floor)));
+        let multiple = median(turns.iter().map(|(p50, floor)| p50.as_secs_f64() * 1e6 / of(floor)));
+        format!("{time_us:.1} us (p50 is {multiple:.2} x)")
     };
-    let (floor, echo) = (describe(Floor::sum), describe(|floor| floor.writing_echo));
+    let (floor, echo) = (describe(Floor::sum_us), describe(|floor| floor.writing_echo_us));
     Ok(format!("; in turn with it: floor {floor}, an echo that writes {echo}"))
 }
 
@@ -362,20 +354,9 @@ fn maybe_start(arguments: &Arguments) -> Result<Vec<Member>, BenchError> {
     if !arguments.address.is_empty() {
         return Ok(Vec::new());
     }
-    let program = match (&arguments.program, &arguments.etcd) {
-        (None, None) => Program::sibling()?,
-        (Some(path), None) => Program::Corestone(path.clone()),
-        (None, Some(path)) => Program::Etcd(path.clone()),
-        (Some(_), Some(_)) => {
-            return Err(BenchError::Usage("pass either --program or --etcd, not both".to_owned()));
-        }
-    };
-    let options = MemberOptions {
-        program,
-        cores: arguments.cores,
-        directory: arguments.directory.clone(),
-        flags: arguments.flags.clone(),
-    };
+    let Arguments { servers, etcd, cores, flags, .. } = arguments;
+    let program = etcd.clone().map_or_else(|| servers.corestone(), Program::Etcd);
+    let options = servers.member(program, *cores, flags);
     let mut members = Member::start_cluster(&options, arguments.members)?;
     let leader = leader_of(&members)?;
     members.swap(0, leader);

@@ -10,21 +10,28 @@ use std::time::Duration;
 
 use clap::{Parser, value_parser};
 
-use super::keyspaces::parse_seconds;
-use crate::client::Endpoint;
-use crate::cluster::check_directory;
-use crate::cluster::member::{Member, MemberOptions, Program};
+use crate::arguments::{Servers, seconds};
+use crate::cluster::member::{Member, Program};
 use crate::error::BenchError;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Tally};
 use crate::{interrupt, report};
 
-const DISK_BYTES: u64 = 1 << 30;
+const DATA_BYTES: u64 = 512 << 20;
 const KEYS: u64 = 256;
 /// The gets per second at each member under the mixed load, and then the puts. The rates are primes, so
 /// that the calls meet in every phase.
 const MIXED_RATES: [u32; 6] = [89, 97, 101, 103, 107, 109];
 /// The loads that are shown: gets at the leader and at a follower, and then puts.
 const SHOWN: [usize; 4] = [0, 1, 3, 4];
+const HEAD: [&str; 7] = [
+    "Round trip",
+    "Load",
+    "Server",
+    "Get, leader",
+    "Get, follower",
+    "Put, leader",
+    "Put, follower",
+];
 
 /// Measure gets and puts at the leader and at a follower, with a delay between the members
 #[derive(Debug, Parser)]
@@ -34,17 +41,13 @@ pub struct Arguments {
     #[arg(value_parser = value_parser!(u64).range(1..=200))]
     milliseconds: Vec<u64>,
     /// How long each load is measured
-    #[arg(long, default_value = "2", value_parser = parse_seconds)]
+    #[arg(long, default_value = "2", value_parser = seconds(0.01, 3600.0))]
     seconds: Duration,
-    /// The corestone binary [default: the one beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
     /// Also measure this etcd binary
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
-    /// Where the members keep their data
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
 }
 
 /// Prints a Markdown table.
@@ -52,31 +55,28 @@ pub struct Arguments {
 /// # Errors
 /// If a cluster does not start, a call fails, or the leader changes.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    check_directory(&arguments.directory, DISK_BYTES)?;
-    let mut programs = vec![Program::corestone(arguments.corestone.clone())];
-    programs.extend(arguments.etcd.clone().map(Program::Etcd));
-    programs.iter().try_for_each(|program| program.version().map(drop))?;
+    let programs = arguments.servers.and_etcd(&arguments.etcd);
+    arguments.servers.check(&programs, DATA_BYTES)?;
     println!("{}\nLatency in round trips: the median, and p99 in parentheses\n", report::machine());
-    println!(
-        "| Round trip | Load | Server | Get, leader | Get, follower | Put, leader | Put, follower |\n\
-         |--:|---|---|--:|--:|--:|--:|"
-    );
-    for &ms in &arguments.milliseconds {
+    let mut table = report::table(&HEAD);
+    let outcome = arguments.milliseconds.iter().try_for_each(|&ms| {
         let round_trip = Duration::from_millis(ms);
         let cell = |tally: &Tally| {
             let [median, p99] =
                 [0.5, 0.99].map(|at| tally.latency(at).div_duration_f64(round_trip));
-            format!(" {median:.2} ({p99:.2}) |")
+            format!("{median:.2} ({p99:.2})")
         };
         for program in &programs {
             let rows = measure_cluster(arguments, program, round_trip)?;
-            for (load, row) in ["one call", "mixed"].iter().zip(rows) {
-                let cells: String = row.iter().map(cell).collect();
-                println!("| {ms} ms | {load} | {} |{cells}", program.name());
+            for (load, row) in ["one call", "mixed"].into_iter().zip(rows) {
+                let labels = [format!("{ms} ms"), load.to_owned(), program.name().to_owned()];
+                table.add_row(labels.into_iter().chain(row.iter().map(cell)));
             }
         }
-    }
-    Ok(())
+        Ok(())
+    });
+    println!("{table}");
+    outcome
 }
 
 /// The [`SHOWN`] loads, each by itself and then under the mixed load.
@@ -85,16 +85,14 @@ fn measure_cluster(
     program: &Program,
     round_trip: Duration,
 ) -> Result<[Vec<Tally>; 2], BenchError> {
-    let (program, directory) = (program.clone(), arguments.directory.clone());
-    let options = MemberOptions { program, cores: 0, directory, flags: Vec::new() };
+    let options = arguments.servers.member(program.clone(), 0, &[]);
     let (mut members, _relays) = Member::start_cluster_apart(&options, 3, round_trip)?;
     members.sort_by_cached_key(|member| !member.is_leader().unwrap_or(false));
     let data = DataSet::new("/round-trips/", KEYS, [32, 256], Distribution::Uniform);
     let mut plans = Vec::new();
     for (load, per_s) in MIXED_RATES.into_iter().enumerate() {
-        let endpoint = Endpoint::parse(&members[load % 3].client_address())?;
         let operation = if load < 3 { Operation::Get } else { Operation::Put };
-        let plan = Plan::new(vec![endpoint], operation, data.clone());
+        let plan = Plan::new(vec![members[load % 3].endpoint()], operation, data.clone());
         plans.push(Plan { connections: 1, pacing: Pacing::Open { per_s }, ..plan });
     }
     plans[0].fill()?;
@@ -121,8 +119,5 @@ fn measure(plans: &[Plan], duration: Duration) -> Result<Vec<Tally>, BenchError>
         tallies.iter_mut().zip(&loads).for_each(|(tally, load)| tally.merge(&load.next_window()));
     }
     loads.into_iter().try_for_each(|load| load.stop().map(drop))?;
-    match tallies.iter().find_map(|tally| tally.failure.as_ref()) {
-        Some(failure) => Err(BenchError::Other(format!("a call failed: {failure}"))),
-        None => Ok(tallies),
-    }
+    tallies.iter().try_for_each(Tally::check).map(|()| tallies)
 }

@@ -5,23 +5,20 @@
 //!
 //! Source: docs/reference/bench.md.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, value_parser};
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{UsageRequest, UsageResponse};
 
-use super::keyspaces::parse_seconds;
-use crate::client::{BlockingClient, Endpoint};
-use crate::cluster::check_directory;
-use crate::cluster::member::{Member, MemberOptions, Program, TIMEOUT};
+use crate::arguments::{Servers, seconds};
+use crate::client::BlockingClient;
+use crate::cluster::member::{Member, TIMEOUT};
 use crate::error::BenchError;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Tally};
 use crate::{interrupt, report};
 
-/// The disk space that a run needs, and what each key adds.
-const DISK_BYTES_MIN: u64 = 512 << 20;
+/// The disk space that each key adds to a run.
 const DISK_BYTES_PER_KEY: u64 = 1 << 10;
 const ROUNDS: u32 = 4;
 
@@ -32,14 +29,10 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// The length of each period
-    #[arg(long, default_value = "1", value_parser = parse_seconds)]
+    #[arg(long, default_value = "1", value_parser = seconds(0.01, 3600.0))]
     seconds: Duration,
-    /// The corestone binary [default: the one beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
-    /// Where the member keeps its data
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
 }
 
 /// Prints a Markdown table.
@@ -47,21 +40,23 @@ pub struct Arguments {
 /// # Errors
 /// If the member does not start, a call fails, or a measurement is wrong.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    check_directory(&arguments.directory, DISK_BYTES_MIN + arguments.keys * DISK_BYTES_PER_KEY)?;
-    let program = Program::corestone(arguments.corestone.clone());
-    let directory = arguments.directory.clone();
-    let member = Member::start(&MemberOptions { program, cores: 1, directory, flags: Vec::new() })?;
+    let servers = &arguments.servers;
+    servers.check(&[servers.corestone()], arguments.keys * DISK_BYTES_PER_KEY)?;
+    let member = Member::start(&servers.member(servers.corestone(), 1, &[]))?;
     let data = DataSet::new("/usage/", arguments.keys, [32, 256], Distribution::Uniform);
-    let plan = Plan::new(vec![Endpoint::parse(&member.client_address())?], Operation::Get, data);
+    let plan = Plan::new(vec![member.endpoint()], Operation::Get, data);
     plan.fill()?;
-    let mut client = BlockingClient::connect(&member.client_address())?;
+    let mut client = member.client()?;
     client.set_timeout(TIMEOUT);
 
     println!("{}; {} keys\n", report::machine(), arguments.keys);
-    println!(
-        "| Other client | Quiet p99, us | p99 during usage, us | Ratio | One usage, ms |\n\
-         |---|---|---|---|---|"
-    );
+    let mut table = report::table(&[
+        "Other client",
+        "Quiet p99, us",
+        "p99 during usage, us",
+        "Ratio",
+        "One usage, ms",
+    ]);
     for (label, operation) in [("Get", Operation::Get), ("Put", Operation::Put)] {
         let pacing = Pacing::Closed { outstanding: 1 };
         let load =
@@ -80,13 +75,18 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
             busy.merge(&load.next_window());
         }
         load.stop()?;
-        if let Some(failure) = quiet.failure.as_ref().or(busy.failure.as_ref()) {
-            return Err(BenchError::Other(format!("a call of the other client failed: {failure}")));
-        }
+        quiet.check().and(busy.check())?;
         let [quiet_us, busy_us] = [&quiet, &busy].map(|it| it.latency(0.99).as_secs_f64() * 1e6);
         let (ratio, usage_ms) = (busy_us / quiet_us, (busy.elapsed / measurements).as_millis());
-        println!("| {label} | {quiet_us:.0} | {busy_us:.0} | {ratio:.2} | {usage_ms} |");
+        table.add_row([
+            label,
+            &format!("{quiet_us:.0}"),
+            &format!("{busy_us:.0}"),
+            &format!("{ratio:.2}"),
+            &usage_ms.to_string(),
+        ]);
     }
+    println!("{table}");
     Ok(())
 }
 

@@ -1,12 +1,16 @@
-//! Formats single measurements and a description of the machine, for programs that print lines.
+//! Formats single measurements, tables and a description of the machine, for programs that print lines.
 
-use std::fs::read_to_string;
 use std::time::Duration;
 
+use comfy_table::{Table, presets};
+
+use super::document::printable;
+use super::units::{or_unknown, size};
+use crate::host::Host;
 use crate::load::Outcome;
 
 /// Formats a duration in microseconds, with one decimal.
-pub fn us(duration: Duration) -> String {
+fn us(duration: Duration) -> String {
     format!("{:.1} us", duration.as_secs_f64() * 1e6)
 }
 
@@ -15,19 +19,20 @@ pub fn ms(duration: Duration) -> String {
     format!("{:.2} ms", duration.as_secs_f64() * 1e3)
 }
 
-/// Formats a size in MiB.
-pub fn mib(size_bytes: u64) -> String {
-    format!("{:.1} MiB", size_bytes as f64 / (1024.0 * 1024.0))
+/// Pads the cells of each column to one width, and returns the lines.
+pub(crate) fn align(grid: &[Vec<String>]) -> Vec<String> {
+    let mut table = Table::new();
+    let rows = grid.iter().map(|row| Vec::from_iter(row.iter().map(|cell| printable(cell))));
+    table.load_style(presets::NOTHING).add_rows(rows);
+    table.column_iter_mut().for_each(|column| _ = column.set_padding((0, 2)));
+    table.lines().collect()
 }
 
-/// The median; for an even count, the upper of the two middle values.
-///
-/// # Panics
-/// If `values` is empty.
-pub fn median(mut values: Vec<f64>) -> f64 {
-    assert!(!values.is_empty());
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+/// An empty Markdown table, whose columns also line up on a terminal.
+pub(crate) fn table(head: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_MARKDOWN).set_header(head);
+    table
 }
 
 /// Formats the results of a load as one line.
@@ -54,18 +59,20 @@ pub fn line(outcome: &Outcome) -> String {
 
 /// Describes the machine's CPUs, memory and kernel version.
 pub fn machine() -> String {
-    let read = |path: &str| read_to_string(path).unwrap_or_default();
-    let cpuinfo = read("/proc/cpuinfo");
-    let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name"));
-    let model = model.map_or("unknown", |line| line.trim_start_matches(['\t', ' ', ':'])).trim();
-    let cores = cpuinfo.lines().filter(|line| line.starts_with("processor")).count();
-    let meminfo = read("/proc/meminfo");
-    let memory_kib = meminfo.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok());
-    let release = read("/proc/sys/kernel/osrelease");
+    let Host { cpus, cpu_model, memory_bytes, kernel, architecture, .. } = Host::describe();
+    let (model, memory) = (cpu_model.unwrap_or(architecture), or_unknown(memory_bytes, size));
     // Drop the vendor suffix after the version.
-    let kernel = release.trim().split('-').next().unwrap_or("").to_owned();
-    format!(
-        "{cores} cores ({model}), {:.0} GiB of memory, Linux {kernel}",
-        memory_kib.unwrap_or(0) as f64 / (1024.0 * 1024.0)
-    )
+    let kernel = kernel.split('-').next().unwrap_or_default();
+    format!("{cpus} cores ({model}), {memory} of memory, Linux {kernel}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_line_up_whatever_their_cells_hold() {
+        let grid = [["数据", "1"], ["  a\nb", "22"]].map(|row| row.map(String::from).to_vec());
+        assert_eq!(align(&grid), ["数据   1   ", "  a b  22  "]);
+    }
 }

@@ -34,9 +34,9 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::{fs, io};
 
-pub use console::{line, machine, median, mib, ms, us};
+pub(crate) use console::{align, table};
+pub use console::{line, machine, ms};
 use document::Document;
-pub(crate) use terminal::align;
 pub use terminal::terminal_summary;
 
 use crate::client::printable;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the text has no control character but the newline.
 
+use super::console::align;
 use super::document::{Cell, Marks, printable};
 use super::metric::{Comparison, Metric, baseline, by_setup};
 use super::series::Series;
@@ -80,14 +81,4 @@ fn scenario_row(results: &Results, scenario: &Scenario) -> (String, Vec<(String,
         (Series::new(results, &measurement.server, measurement.protocol).label, cell)
     });
     (format!("{}: {name}", scenario.name), cells.collect())
-}
-
-/// Pads the cells of each column to one width, and returns the lines.
-pub(crate) fn align(grid: &[Vec<String>]) -> Vec<String> {
-    let width = |column: usize| grid.iter().map(|row| row[column].chars().count()).max();
-    let pad = |(column, text): (usize, &String)| {
-        let padding = width(column).unwrap_or(0) + 2 - text.chars().count();
-        format!("{text}{}", " ".repeat(padding))
-    };
-    grid.iter().map(|row| row.iter().enumerate().map(pad).collect()).collect()
 }

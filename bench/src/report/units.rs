@@ -1,5 +1,8 @@
 //! Formats numbers for people: three significant digits and a unit that suits their size.
 //!
+//! Sizes are not left to `bytesize`, which prints a fixed number of decimals. It shows both 1.16 and
+//! 1.24 GiB as 1.2 GiB, although the report counts that difference as a win.
+//!
 //! Invariant: a value that is not finite is formatted as [`UNKNOWN`].
 
 /// Stands for a value that was not measured.
@@ -48,6 +51,11 @@ pub fn seconds(value_s: f64) -> String {
 /// A size in bytes.
 pub fn bytes(value: f64) -> String {
     scaled(value, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+}
+
+/// The same for a whole number of bytes.
+pub fn size(size_bytes: u64) -> String {
+    bytes(size_bytes as f64)
 }
 
 /// A rate per second.
@@ -104,6 +112,7 @@ mod tests {
             ["0 µs", "0.256 µs", "12.3 µs", "100 µs", "1 ms", "36 ms", "2,500 s"]
         );
         assert_eq!([300.0, 1024.0, 1.5e9].map(bytes), ["300 B", "1 KiB", "1.4 GiB"]);
+        assert_eq!([1188, 1270].map(size), ["1.16 KiB", "1.24 KiB"]);
         assert_eq!([2.5, 38_249.0, 1_004_000.0].map(rate), ["2.5/s", "38,200/s", "1,000,000/s"]);
         assert_eq!([1.06, 4.24, 17.4].map(times), ["1.1×", "4.2×", "17×"]);
         assert_eq!([-2.0, 2e4].map(short), ["−2", "20k"]);

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use bench::client::BlockingClient;
 use bench::cluster::Certificates;
 use bench::cluster::member::{Member, MemberOptions};
-use bench::cluster::metrics::fetch_number;
+use bench::cluster::metrics::Metrics;
 use kit::namespace::Namespace;
 use kit::process::{IoDriver, LogCapture, Mount, Program, corestone_binary};
 use kit::wait::Wait;
@@ -51,9 +50,9 @@ impl Run {
 
     /// A workload with keys and leases on `member`. Returns once the member has some of both.
     fn remote(member: &Member) -> Run {
-        let address = member.client_address();
+        let address = member.endpoint().authority();
         let run = Run::start(&[&format!("--target=there=http://{address}"), "--only=kubernetes"]);
-        let mut client = BlockingClient::connect(&address).unwrap();
+        let mut client = member.client().unwrap();
         run.wait_until("the load has leases", || 1 < leases(&mut client).len());
         run
     }
@@ -78,8 +77,9 @@ impl Run {
         self.wait_until("a member is under load", || {
             let flags = self.processes().concat();
             let addresses = flags.iter().filter_map(|it| it.strip_prefix("--listen-client-urls="));
-            let mut puts = addresses.map(|address| fetch_number(address, "etcd_mvcc_put_total"));
-            puts.any(|puts| puts.is_ok_and(|puts| Some(300.0) < puts))
+            let mut metrics =
+                addresses.map(|it| Metrics::scrape(&it.parse().unwrap(), &Default::default()));
+            metrics.any(|it| Some(300) < it.count("etcd_mvcc_put_total"))
         });
     }
 
@@ -121,8 +121,7 @@ fn target(directory: &Path) -> (Member, ForeignData) {
     let (program, directory) = (corestone(), directory.to_owned());
     let member = Member::start(&MemberOptions { program, cores: 0, directory, flags: Vec::new() });
     let member = member.unwrap();
-    let foreign =
-        ForeignData::write(&mut BlockingClient::connect(&member.client_address()).unwrap());
+    let foreign = ForeignData::write(&mut member.client().unwrap());
     (member, foreign)
 }
 
@@ -150,12 +149,12 @@ fn an_unreachable_target_is_named_and_the_others_are_untouched() {
     // The port is this test's, but is not listening.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let (open, closed) = (member.client_address(), socket.local_addr().unwrap().to_string());
+    let (open, closed) = (member.endpoint().authority(), socket.local_addr().unwrap().to_string());
     Run::start(&[&format!("--target=up=http://{open}"), &format!("--target=down=http://{closed}")])
         .assert_ends(Some(1), &["target down", &closed, "refused"]);
     Run::start(&[&format!("--target=twice=http://{open},{open}")])
         .assert_ends(Some(1), &["reach the same member"]);
-    foreign.assert_is_all(&mut BlockingClient::connect(&open).unwrap());
+    foreign.assert_is_all(&mut member.client().unwrap());
 }
 
 #[test]
@@ -227,7 +226,7 @@ fn a_stopped_run_cleans_its_target() {
         let run = Run::remote(&member);
         run.signal(signal);
         run.assert_ends(Some(130), &["interrupted"]);
-        foreign.assert_is_all(&mut BlockingClient::connect(&member.client_address()).unwrap());
+        foreign.assert_is_all(&mut member.client().unwrap());
     }
 }
 

@@ -139,9 +139,8 @@ async fn leases(connection: &Connection) {
     connection.put(b"leased", b"", 77).await.unwrap();
     let renew = |id| connection.lease_keep_alive(id);
     assert_eq!(tokio::join!(renew(other), renew(5), renew(77)), (Ok(900), Ok(0), Ok(500)));
-    assert!((400..=500).contains(&connection.lease_time_to_live(77).await.unwrap()));
     connection.lease_revoke(77).await.unwrap();
-    assert_eq!(connection.lease_time_to_live(77).await, Ok(-1));
+    assert_eq!(renew(77).await, Ok(0));
     assert_eq!(connection.get(b"leased", Linearizable).await.unwrap().mod_revision, 0);
     assert!(connection.put(b"leased", b"", 77).await.unwrap_err().is_lease_not_found());
 }
@@ -308,13 +307,13 @@ fn calls_beyond_the_stream_limit_wait_their_turn() {
 fn the_blocking_client_reads_writes_and_outlives_a_restart() {
     let mut member = Member::start(&CORESTONE, &[]);
     let endpoint = endpoint(&member, Protocol::Grpc);
-    let mut client = BlockingClient::connect(&endpoint.authority()).unwrap();
+    let mut client = BlockingClient::open(&endpoint, &Security::default()).unwrap();
     for key in ["a/1", "a/2", "b"] {
         client.put(key.as_bytes(), b"v").unwrap();
     }
     member.kill();
     member.restart();
-    assert_eq!((client.get(b"b").unwrap(), client.get_serializable(b"c").unwrap()), (1, 0));
+    assert_eq!((client.get(b"b").unwrap(), client.get(b"c").unwrap()), (1, 0));
     assert_eq!((client.count_prefix(b"a/").unwrap(), client.read_everything().unwrap()), (2, 3));
     let ranges = vec![["a".into(), "z".into()], ["b".into(), "z".into()]];
     assert_eq!(client.read_ranges(ranges, 2, Some(b"mark")).unwrap(), 3);

@@ -1,6 +1,7 @@
 //! The benchmark's client with TLS and authentication, and its message for each way in which
 //! connecting can fail.
 
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::time::Duration;
 
@@ -155,7 +156,7 @@ fn logins(program: &Program) {
 
             let wrong = connect(&url, &root.with_user("root", "guess"), protocol).await;
             assert_says(&wrong.unwrap_err(), &url, "check --user and --password");
-            let anonymous = connect(&url, &root.without_user(), protocol).await.unwrap();
+            let anonymous = connect(&url, &Security::default(), protocol).await.unwrap();
             assert_says(&anonymous.put(b"k", b"", 0).await.unwrap_err().to_string(), "", "--user");
         });
     }
@@ -176,6 +177,29 @@ fn an_unreachable_endpoint_is_explained() {
     drop(listener);
     assert_says(&get().to_string(), &url, "check that the server is running");
     assert_says(&open(), &url, "check that the server is running");
+}
+
+#[test]
+fn a_redirect_and_a_response_that_is_too_long_or_cut_short_are_refused() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    for (head, size_bytes, reason) in [
+        ("302 Found\r\nlocation: /", 0, "HTTP status 302"),
+        ("200 OK", (16 << 20) + 1, "exceeds 16 MiB"),
+        ("200 OK\r\ncontent-length: 9", 8, "closed the connection"),
+    ] {
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut socket, _) = listener.accept().unwrap();
+                BufReader::new(&socket).lines().find(|line| line.as_ref().unwrap().is_empty());
+                let response = format!("HTTP/1.1 {head}\r\n\r\n{}", "x".repeat(size_bytes));
+                // The client may leave before the end.
+                let _ = socket.write_all(response.as_bytes());
+            });
+            let body = http_get(&url.parse().unwrap(), &Security::default(), "/", TIMEOUT);
+            assert_says(&body.unwrap_err().to_string(), &url, reason);
+        });
+    }
 }
 
 #[test]

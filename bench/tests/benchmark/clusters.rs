@@ -108,10 +108,9 @@ fn a_protected_cluster_outlives_its_leader() {
         assert_ne!(cluster.leader().unwrap().unwrap(), leader);
         cluster.restart(leader).unwrap();
         cluster.check().unwrap();
-        cluster.reset_peak_memory();
         let used = cluster.usage().since(&before);
         assert!(Some(Duration::ZERO) < used.cpu, "{used:?}");
-        assert!(Some(0) < used.resident_bytes && used.resident_bytes <= used.peak_resident_bytes);
+        assert!(Some(0) < used.resident_bytes);
 
         let partial = Cluster::connect(&as_target(&cluster, 2)).unwrap();
         assert_eq!(partial.description().members, 3);
@@ -186,7 +185,7 @@ fn a_target_is_rationed_and_cleaned() {
         let [found, started] = [&target, &server].map(Cluster::description);
         assert_eq!((found.kind, &found.version), (kind, &started.version));
         assert!((16 << 20..=32 << 20).contains(&target.space_left_bytes().unwrap()));
-        assert!(target.usage().cpu.is_some() && Some(0) < target.usage().peak_resident_bytes);
+        assert!(target.usage().cpu.is_some() && Some(0) < target.usage().resident_bytes);
         assert!(target.kill(0).is_err());
 
         // More keys than one batch of the cleanup, and a lease without keys.

@@ -79,8 +79,11 @@ fn a_target_keeps_its_keys_and_its_history() {
         client.run(async |connection| connection.put(b"mine", value, 0).await).unwrap();
     }
     let only = "--only put,kubernetes,compaction,backup --keys 200 --rounds 1 --quick";
-    let output =
-        bench(directory.path(), &format!("compare --out out {flags} {only}")).output().unwrap();
+    let mut command = bench(directory.path(), &format!("compare --out out {flags} {only}"));
+    // A proxy that never responds would leave the CPU time and the memory unknown.
+    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    command.env("HTTP_PROXY", format!("http://{}", proxy.local_addr().unwrap()));
+    let output = command.env_remove("NO_PROXY").env_remove("no_proxy").output().unwrap();
     assert!(output.status.success(), "{}", errors(&output));
 
     let results = results(directory.path());

@@ -11,6 +11,6 @@ fn gets_and_puts_are_measured_beside_usage() {
     let output = command.arg(corestone_binary()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", errors(&output));
-    assert!(text.contains("| Get | ") && text.contains("| Put | "), "{text}");
+    assert!(text.contains("\n| Get ") && text.contains("\n| Put "), "{text}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }

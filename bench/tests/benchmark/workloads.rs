@@ -24,11 +24,10 @@ fn corestone() -> MemberOptions {
 }
 
 fn endpoint(member: &Member, protocol: Protocol) -> Endpoint {
-    let address = match protocol {
-        Protocol::Grpc => member.client_address(),
-        Protocol::Binary => member.binary_address().unwrap(),
-    };
-    Endpoint::parse(&address).unwrap()
+    match protocol {
+        Protocol::Grpc => member.endpoint(),
+        Protocol::Binary => member.binary_endpoint().unwrap(),
+    }
 }
 
 /// A member, and a client that inspects it.
@@ -321,9 +320,18 @@ fn a_counter_that_lacks_increments_fails_the_load() {
     assert!(error.to_string().ends_with(" after 40 acknowledged increments"), "{error}");
 }
 
+#[test]
+fn a_load_for_a_missing_keyspace_does_not_reach_the_default_one() {
+    let mut store = Store::start(&corestone(), Protocol::Binary);
+    let endpoints = vec![endpoint(&store.member, Protocol::Binary).with_keyspace("missing")];
+    let error = Plan { endpoints, ..store.plan("t/", Operation::Put, 1) }.complete(1).unwrap_err();
+    assert!(error.to_string().contains("NotFound"), "{error}");
+    assert_eq!(store.count("t/"), 0);
+}
+
 fn load_command(store: &Store, flags: &str) -> Command {
     let mut command = Command::new(crate::bench_binary());
-    command.arg("load").arg(format!("--address=http://{}", store.member.client_address()));
+    command.arg("load").arg(format!("--address={}", store.member.endpoint()));
     command.args(flags.split(' '));
     command
 }
@@ -357,7 +365,7 @@ fn the_load_program_prints_one_line_and_refuses_bad_flags() {
 fn the_load_program_starts_three_members_and_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let words = "load --members 3 --protocol binary --clients 4 --seconds 0.3 --warmup-seconds 0 \
-                 --directory . --program";
+                 --corestone";
     let mut command = crate::command::bench(directory.path(), words);
     let output = command.arg(corestone_binary()).output().unwrap();
     let line = String::from_utf8_lossy(&output.stdout);

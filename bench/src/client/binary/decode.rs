@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use api::ResponseOp;
+use api::keyspace::SHARDS_MAX;
 use api::wire::{Answer, Frame, Malformed, Opcode, ServerIdentity};
 
 use crate::client::error::{CallError, printable};
@@ -63,6 +64,12 @@ fn got(body: &[u8]) -> Option<Got> {
     Some(Got { revision: number(body, 0)?, mod_revision: kv.mod_revision, value_bytes })
 }
 
+/// The number of shards in a shard map, where it follows the keyspace's ID.
+pub(super) fn shards(body: &[u8]) -> Result<u16, CallError> {
+    let count = array(body, HEADER_SIZE_BYTES + 8).map(u16::from_le_bytes);
+    count.filter(|count| (1..=SHARDS_MAX).contains(count)).ok_or(UNEXPECTED)
+}
+
 /// Takes the wanted result from a whole response.
 pub(super) fn reply(
     wanted: Wanted,
@@ -103,7 +110,6 @@ pub(super) fn reply(
         }
         (Wanted::LeaseId, Answer::LeaseGrant { id, .. }) => Reply::Number(id),
         (Wanted::LeaseTtl, Answer::LeaseKeepAlive { ttl_s, .. }) => Reply::Number(ttl_s),
-        (Wanted::LeaseTtl, Answer::LeaseTimeToLive(lease)) => Reply::Number(lease.ttl_s),
         (Wanted::Name, Answer::Authenticate) => Reply::Bytes(Vec::new()),
         (Wanted::Status, Answer::Status(status)) => Reply::Status(Box::new(Status {
             cluster_id: server.cluster_id,

@@ -1,5 +1,6 @@
 //! Translates the benchmark's requests into those of the binary protocol.
 
+use api::keyspace::shard_of;
 use api::wire::{self, ClientSession, ClusterRequest, Password, RequestTooLarge};
 use api::{
     Compare, CompareTarget, DeleteRangeRequest, ExtendedOp, ExtendedTxn, Operand, PutRequest,
@@ -17,11 +18,18 @@ impl From<RequestTooLarge> for CallError {
 }
 
 /// Queues a request and returns its ID.
-pub(super) fn request(request: &Request<'_>, wire: &mut ClientSession) -> Result<u64, CallError> {
+pub(super) fn request(
+    request: &Request<'_>,
+    shards: Option<u16>,
+    wire: &mut ClientSession,
+) -> Result<u64, CallError> {
     let put = |key, value, lease| PutRequest { key, value, lease, ..PutRequest::default() };
     let delete = |key, range_end| DeleteRangeRequest { key, range_end, prev_kv: false };
     let translated = match *request {
-        Request::Put { key, value, lease } => wire::Request::Put(put(key, value, lease)),
+        Request::Put { key, value, lease } => {
+            let shard = shards.map(|shards| shard_of(key, shards));
+            return Ok(wire.request_to(shard, &wire::Request::Put(put(key, value, lease)))?);
+        }
         Request::Get { key, consistency } => range(&List { key, consistency, ..List::default() }),
         Request::List(list) => range(list),
         Request::Swap { key, expected, value, lease } => {
@@ -43,7 +51,6 @@ pub(super) fn request(request: &Request<'_>, wire: &mut ClientSession) -> Result
         Request::LeaseGrant { id, ttl_s } => wire::Request::LeaseGrant { id, ttl_s },
         Request::LeaseKeepAlive { id } => wire::Request::LeaseKeepAlive { id },
         Request::LeaseRevoke { id } => wire::Request::LeaseRevoke { id },
-        Request::LeaseTimeToLive { id } => wire::Request::LeaseTimeToLive { id, keys: false },
         Request::Compact { revision, physical } => wire::Request::Compact { revision, physical },
         Request::Status => wire::Request::Status,
         Request::Authenticate { name, password } => {

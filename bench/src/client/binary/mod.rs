@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - The checksums of every frame are verified.
+//! - In a keyspace with several shards, only a put names its shard.
 //! - A watch's credit is renewed as its events are delivered.
 //!
 //! Source: docs/format/wire.md.
@@ -17,11 +18,13 @@ use std::time::Instant;
 
 use api::wire::limits::{CHUNK_SIZE_BYTES, FRAME_HEADER_SIZE_BYTES};
 use api::wire::{
-    self, ClientHello, ClientSession, Frame, Message, Opcode, WatchCreateRequest, check_frame,
+    self, ClientHello, ClientSession, Frame, KeyspaceRequest, Message, Opcode, WatchCreateRequest,
+    check_frame,
 };
 
 use self::decode::PageScanner;
 use super::calls::{CallId, Calls, IdMap};
+use super::endpoint::Endpoint;
 use super::error::{CallError, printable};
 use super::model::{Request, Wanted, WatchOptions};
 use super::records::{RECORD_SIZE_BYTES_MAX, Records};
@@ -39,6 +42,10 @@ pub(super) struct BinarySession {
     requests: IdMap<Pending>,
     watches: IdMap<Watching>,
     refusal: Option<String>,
+    /// The request that selects the keyspace, until it has succeeded.
+    selection: Option<u64>,
+    /// The shards of the keyspace, if one is selected.
+    shards: Option<u16>,
 }
 
 /// A request that waits for its response.
@@ -80,16 +87,23 @@ impl Pieces {
 }
 
 impl BinarySession {
-    pub fn new() -> BinarySession {
+    pub fn new(endpoint: &Endpoint) -> BinarySession {
         let hello = ClientHello {
             // A benchmark stays with the member that it was given, so it takes no reconnect hints.
-            features: wire::FEATURE_FAILOVER | wire::FEATURE_COORDINATION,
+            features: wire::FEATURE_FAILOVER | wire::FEATURE_COORDINATION | wire::FEATURE_KEYSPACES,
             frame_size_bytes_max: FRAME_SIZE_BYTES_MAX as u32,
             client: CLIENT_NAME,
             ..ClientHello::default()
         };
+        let mut wire = ClientSession::new(&hello);
+        let select = |name| {
+            let request = KeyspaceRequest::Select { name, id: 0 };
+            wire.request_to(Some(endpoint.shard), &request).expect("a name is short")
+        };
         BinarySession {
-            wire: ClientSession::new(&hello),
+            selection: endpoint.keyspace().map(select),
+            shards: None,
+            wire,
             frames: Records::default(),
             requests: IdMap::default(),
             watches: IdMap::default(),
@@ -101,6 +115,10 @@ impl BinarySession {
         let (frame, _) = check_frame(bytes, FRAME_SIZE_BYTES_MAX)?.expect("the frame is whole");
         match frame.opcode {
             Opcode::WatchEvents => self.on_events(&frame, now),
+            Opcode::KeyspaceSelectReply => {
+                (self.selection, self.shards) = (None, Some(decode::shards(frame.body)?));
+                Ok(())
+            }
             Opcode::HelloReply
             | Opcode::Error
             | Opcode::GoAway
@@ -143,10 +161,12 @@ impl BinarySession {
     }
 
     fn on_control(&mut self, frame: &[u8], calls: &mut Calls) -> Result<(), CallError> {
-        let BinarySession { wire, requests, watches, refusal, .. } = self;
+        let BinarySession { wire, requests, watches, refusal, selection, .. } = self;
         let mut outcome = Ok(());
         wire.feed(frame, &mut |message| match message {
-            Message::Error { request_id: 0, code, message } => {
+            Message::Error { request_id, code, message }
+                if request_id == 0 || Some(request_id) == *selection =>
+            {
                 outcome = Err(CallError::status(code, message));
             }
             Message::Error { request_id, code, message } => {
@@ -192,7 +212,7 @@ fn frame_size(start: &[u8]) -> Result<Option<usize>, CallError> {
 
 impl Session for BinarySession {
     fn is_open(&self) -> bool {
-        self.wire.server().is_some()
+        self.wire.server().is_some() && self.selection.is_none()
     }
 
     fn refusal(&self) -> Option<&str> {
@@ -200,12 +220,13 @@ impl Session for BinarySession {
     }
 
     fn capacity(&self) -> usize {
-        let limit = self.wire.server().map_or(0, |server| server.limits.requests_in_flight_max);
+        let server = self.wire.server().filter(|_| self.is_open());
+        let limit = server.map_or(0, |server| server.limits.requests_in_flight_max);
         (limit as usize).saturating_sub(self.requests.len())
     }
 
     fn start(&mut self, request: &Request<'_>, call: CallId) -> Result<u64, CallError> {
-        let id = encode::request(request, &mut self.wire)?;
+        let id = encode::request(request, self.shards, &mut self.wire)?;
         let wanted = request.wanted();
         let scanner = (wanted == Wanted::Page).then(Box::default);
         self.requests.insert(id, Pending { call, wanted, scanner, pieces: Pieces::default() });

@@ -27,7 +27,6 @@ pub(super) fn path<'a>(request: &Request<'a>) -> &'a str {
         Request::LeaseGrant { .. } => "/etcdserverpb.Lease/LeaseGrant",
         Request::LeaseKeepAlive { .. } => "/etcdserverpb.Lease/LeaseKeepAlive",
         Request::LeaseRevoke { .. } => "/etcdserverpb.Lease/LeaseRevoke",
-        Request::LeaseTimeToLive { .. } => "/etcdserverpb.Lease/LeaseTimeToLive",
         Request::Lock { .. } => "/v3lockpb.Lock/Lock",
         Request::Unlock { .. } => "/v3lockpb.Lock/Unlock",
         Request::Compact { .. } => "/etcdserverpb.KV/Compact",
@@ -82,9 +81,7 @@ pub(super) fn request(request: &Request<'_>, out: &mut Vec<u8>) {
             int64(out, 1, ttl_s);
             int64(out, 2, id);
         }
-        Request::LeaseKeepAlive { id }
-        | Request::LeaseRevoke { id }
-        | Request::LeaseTimeToLive { id } => int64(out, 1, id),
+        Request::LeaseKeepAlive { id } | Request::LeaseRevoke { id } => int64(out, 1, id),
         Request::Lock { name, lease } => {
             bytes(out, 1, name);
             int64(out, 2, lease);

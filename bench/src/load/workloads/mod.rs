@@ -34,6 +34,7 @@ pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
     }
     match generator.plan().operation {
         Operation::Put => put::run(generator).await,
+        Operation::RefusedPut => put::run_refused(generator).await,
         Operation::Get => get::run(generator, Consistency::Linearizable).await,
         Operation::SerializableGet => get::run(generator, Consistency::Serializable).await,
         Operation::Swap => swap::run(generator).await,

@@ -16,17 +16,25 @@ use clap::{Parser, value_parser};
 use net::etcd::proto::etcdserverpb::{HashKvRequest, HashKvResponse};
 
 use self::samples::{Sample, Sampler, lags_ms, longest_pause_ms, revision_of};
-use super::keyspaces::parse_seconds;
+use crate::arguments::{Servers, seconds};
 use crate::client::{BlockingClient, Endpoint};
-use crate::cluster::member::{Member, MemberOptions, Program, TIMEOUT, leader_of};
-use crate::cluster::{check_directory, poll};
+use crate::cluster::member::{Member, Program, TIMEOUT, leader_of};
+use crate::cluster::poll;
 use crate::error::BenchError;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Running, Tally};
+use crate::statistics::quantile;
 use crate::{interrupt, report};
 
-/// The disk space that even the smallest run needs.
-const DISK_BYTES_MIN: u64 = 512 << 20;
 const CONNECTIONS: usize = 16;
+const HEAD: [&str; 7] = [
+    "Phase",
+    "Puts/s",
+    "Lag p50, ms",
+    "p99",
+    "Highest",
+    "Longest pause of etcd, ms",
+    "Of the standby",
+];
 
 /// Measure the lag of a standby that follows a saturated etcd
 #[derive(Debug, Parser)]
@@ -44,17 +52,13 @@ pub struct Arguments {
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
     /// The length of each phase
-    #[arg(long, default_value = "5", value_parser = parse_seconds)]
+    #[arg(long, default_value = "5", value_parser = seconds(0.01, 3600.0))]
     seconds: Duration,
     /// How often the phases are repeated
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The corestone binary [default: the one beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
-    /// Where the members keep their data
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,9 +101,8 @@ struct Pair {
 /// # Errors
 /// If a member does not start or exits, the standby does not catch up, or a hash differs.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    check_directory(&arguments.directory, DISK_BYTES_MIN)?;
     let mut pair = Pair::start(arguments)?;
-    let samplers = [&pair.source, &pair.standby].map(|side| Sampler::start(addresses(side)));
+    let samplers = [&pair.source, &pair.standby].map(|side| Sampler::start(endpoints(side)));
     let load = start_load(arguments, &pair.source)?;
     interrupt::sleep(arguments.seconds / 5)?;
     let (mut rows, mut hashing, mut hashes) =
@@ -119,48 +122,43 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let standby = standby.finish();
 
     println!("{}; members on each side: {}\n", report::machine(), arguments.members);
-    println!(
-        "| Phase | Puts/s | Lag p50, ms | p99 | Highest | Longest pause of etcd, ms | Of the standby |\n\
-         |---|---|---|---|---|---|---|"
-    );
+    let mut table = report::table(&HEAD);
     for (phase, row) in Phase::ALL.into_iter().zip(&rows) {
-        row.print(phase.label(), &source, &standby);
+        table.add_row(row.cells(phase.label(), &source, &standby));
     }
-    hashing.print("HashKV on both sides", &source, &standby);
-    println!("\nHashKV was equal in all {hashes} comparisons.");
+    table.add_row(hashing.cells("HashKV on both sides", &source, &standby));
+    println!("{table}\n\nHashKV was equal in all {hashes} comparisons.");
     Ok(())
 }
 
 fn start_load(arguments: &Arguments, source: &[Member]) -> Result<Running, BenchError> {
-    let endpoints = addresses(source).into_iter().map(|address| Endpoint::parse(&address));
     let data = DataSet::new("follow/", arguments.keys, [16, 256], Distribution::Uniform);
     let outstanding = usize::from(arguments.clients);
-    let plan = Plan::new(endpoints.collect::<Result<_, _>>()?, Operation::Put, data);
+    let plan = Plan::new(endpoints(source), Operation::Put, data);
     let connections = CONNECTIONS.min(outstanding);
     Plan { connections, pacing: Pacing::Closed { outstanding }, ..plan }.start()
 }
 
-fn addresses(members: &[Member]) -> Vec<String> {
-    members.iter().map(Member::client_address).collect()
+fn endpoints(members: &[Member]) -> Vec<Endpoint> {
+    members.iter().map(Member::endpoint).collect()
 }
 
 fn client_of(member: &Member) -> Result<BlockingClient, BenchError> {
-    let mut client = BlockingClient::connect(&member.client_address())?;
+    let mut client = member.client()?;
     client.set_timeout(TIMEOUT);
     Ok(client)
 }
 
 impl Pair {
     fn start(arguments: &Arguments) -> Result<Pair, BenchError> {
-        let start = |program: Program, flags| {
-            program.version()?;
-            let directory = arguments.directory.clone();
-            let options = MemberOptions { program, cores: 0, directory, flags };
-            Member::start_cluster(&options, arguments.members.into())
+        let (servers, etcd) = (&arguments.servers, Program::Etcd(arguments.etcd.clone()));
+        servers.check(&[etcd.clone(), servers.corestone()], 0)?;
+        let start = |program, flags: &[String]| {
+            Member::start_cluster(&servers.member(program, 0, flags), arguments.members.into())
         };
-        let source = start(Program::Etcd(arguments.etcd.clone()), Vec::new())?;
-        let follow = format!("--follow={}", addresses(&source).join(","));
-        let standby = start(Program::corestone(arguments.corestone.clone()), vec![follow])?;
+        let source = start(etcd, &[])?;
+        let urls = Vec::from_iter(source.iter().map(|member| member.endpoint().authority()));
+        let standby = start(servers.corestone(), &[format!("--follow={}", urls.join(","))])?;
         Ok(Pair { source, standby })
     }
 
@@ -236,18 +234,13 @@ impl Row {
         Ok(result)
     }
 
-    fn print(&self, label: &str, source: &[Sample], standby: &[Sample]) {
-        let mut lags: Vec<_> =
-            self.windows.iter().flat_map(|window| lags_ms(source, standby, window)).collect();
-        lags.sort_by(f64::total_cmp);
-        let lag = |percent: usize| {
-            let rank = (lags.len() * percent).div_ceil(100).saturating_sub(1);
-            lags.get(rank).copied().unwrap_or(f64::NAN)
-        };
+    fn cells(&self, label: &str, source: &[Sample], standby: &[Sample]) -> Vec<String> {
+        let lags = || self.windows.iter().flat_map(|window| lags_ms(source, standby, window));
+        let [p50, p99, highest] = [0.5, 0.99, 1.0].map(|share| quantile(lags(), share));
         let pause = |samples| {
             self.windows.iter().map(|window| longest_pause_ms(samples, window)).fold(0.0, f64::max)
         };
-        let values = [self.puts.per_s(), lag(50), lag(99), lag(100), pause(source), pause(standby)];
-        println!("| {label} | {} |", values.map(|value| format!("{value:.0}")).join(" | "));
+        let values = [self.puts.per_s(), p50, p99, highest, pause(source), pause(standby)];
+        [label.to_owned()].into_iter().chain(values.map(|value| format!("{value:.0}"))).collect()
     }
 }

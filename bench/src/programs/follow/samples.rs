@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::client::{BlockingClient, Consistency};
+use crate::client::{BlockingClient, Consistency, Endpoint, Security};
 use crate::error::BenchError;
 
 /// The pause between two reads.
@@ -36,14 +36,15 @@ pub fn revision_of(client: &mut BlockingClient) -> Result<i64, BenchError> {
 }
 
 impl Sampler {
-    /// Reads from the first of `addresses`, and moves to the next whenever that fails.
-    pub fn start(addresses: Vec<String>) -> Sampler {
+    /// Reads from the first of `endpoints`, and moves to the next whenever that fails.
+    pub fn start(endpoints: Vec<Endpoint>) -> Sampler {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_stopped);
         let thread = std::thread::spawn(move || {
             let mut samples = Vec::new();
-            for address in addresses.iter().cycle() {
-                if read_member(address, &flag, &mut samples).is_ok() || flag.load(Ordering::Relaxed)
+            for endpoint in endpoints.iter().cycle() {
+                if read_member(endpoint, &flag, &mut samples).is_ok()
+                    || flag.load(Ordering::Relaxed)
                 {
                     break;
                 }
@@ -69,11 +70,11 @@ impl Drop for Sampler {
 }
 
 fn read_member(
-    address: &str,
+    endpoint: &Endpoint,
     is_stopped: &AtomicBool,
     samples: &mut Vec<Sample>,
 ) -> Result<(), BenchError> {
-    let mut client = BlockingClient::connect(address)?;
+    let mut client = BlockingClient::open(endpoint, &Security::default())?;
     client.set_timeout(READ_TIMEOUT);
     loop {
         // The last read begins after the stop, so that it sees the final revision.

@@ -1,23 +1,18 @@
-//! Makes the calls of the `keyspaces` benchmark that are not load, over the binary protocol, and
-//! reads a member's metrics.
+//! Makes the calls of the `keyspaces` benchmark that are not load, over the binary protocol.
 //!
 //! Invariant: every wait has a timeout, and ends soon after Ctrl-C.
-
-use std::time::Duration;
 
 use api::{PutRequest, RangeRequest};
 use corestone_client::{Client, Error, KeyspaceOptions, Options, Pipeline, Request};
 use tokio::task::JoinSet;
 
-use crate::client::{Endpoint, Security};
+use crate::client::{self, Endpoint};
 use crate::cluster::member::{Member, TIMEOUT};
-use crate::cluster::metrics::Metrics;
-use crate::error::{BenchError, io_error};
+use crate::error::BenchError;
 use crate::interrupt;
 
 /// The keyspaces that are created or called at the same time.
 const CONCURRENCY: usize = 32;
-const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const KEY: &[u8] = b"key";
 
 /// A put of the one key that a quiet keyspace has.
@@ -35,30 +30,19 @@ pub fn failed(error: Error) -> BenchError {
     BenchError::Call(error.to_string())
 }
 
-/// The `host:port` of a member's binary protocol.
-pub fn address_of(member: &Member) -> String {
-    member.binary_address().expect("corestone has a binary port")
+/// Where a member serves the binary protocol.
+pub fn endpoint_of(member: &Member) -> Endpoint {
+    member.binary_endpoint().expect("corestone has a binary port")
 }
 
-/// A member's metrics, which are empty if it does not respond.
-pub fn metrics_of(member: &Member) -> Result<Metrics, BenchError> {
-    Ok(Metrics::scrape(&Endpoint::parse(&member.client_address())?, &Security::default()))
+/// The `host:port` of a member's binary protocol.
+pub fn address_of(member: &Member) -> String {
+    endpoint_of(member).authority()
 }
 
 /// Runs `work` on this thread, until it ends or a signal arrives.
 pub fn block_on<T>(work: impl Future<Output = Result<T, BenchError>>) -> Result<T, BenchError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let interrupted = async {
-        while !interrupt::requested() {
-            tokio::time::sleep(INTERRUPT_CHECK_INTERVAL).await;
-        }
-    };
-    runtime.map_err(io_error("starting the client"))?.block_on(async {
-        tokio::select! {
-            outcome = work => outcome,
-            () = interrupted => Err(BenchError::Interrupted),
-        }
-    })
+    client::block_on(interrupt::during(work))??
 }
 
 /// Fails if `call` fails or takes longer than [`TIMEOUT`].

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use corestone_client::KeyspaceOptions;
 
-use super::calls::{self, address_of, block_on, call, failed, in_time, metrics_of, run_all};
+use super::calls::{self, address_of, block_on, call, failed, in_time, run_all};
 use super::{Arguments, Goal, print_figure};
 use crate::cluster::member::{Member, TIMEOUT};
 use crate::cluster::metrics::Metrics;
@@ -39,7 +39,7 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     wait_for_quiescence(&members, names.len())?;
     measure_cost(&members, 2 * arguments.seconds)?;
 
-    let led = members.iter().map(|it| Ok(metrics_of(it)?.labels_of_ones(IS_LEADER).count()));
+    let led = members.iter().map(|it| Ok(it.metrics()?.labels_of_ones(IS_LEADER).count()));
     let led = led.collect::<Result<Vec<_>, BenchError>>()?;
     let victim = (0..MEMBERS).max_by_key(|member| led[*member]).expect("there are members");
     members.swap(0, victim);
@@ -115,7 +115,8 @@ fn wait_until(
 ) -> Result<(), BenchError> {
     let held = poll(TIMEOUT, || {
         members.iter().try_for_each(Member::check)?;
-        match holds(&members.iter().map(metrics_of).collect::<Result<Vec<_>, _>>()?) {
+        // The metrics of a member that does not respond are empty.
+        match holds(&Vec::from_iter(members.iter().map(|it| it.metrics().unwrap_or_default()))) {
             true => Ok(Some(())),
             false => interrupt::sleep(SCRAPE_PAUSE).map(|()| None),
         }

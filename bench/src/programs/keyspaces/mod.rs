@@ -9,12 +9,10 @@
 mod calls;
 mod idle;
 mod isolation;
-mod load;
 pub mod noisy_neighbour;
 mod scaling;
 pub(super) mod workload;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use api::keyspace::{GROUPS_MAX, SHARDS_MAX};
@@ -22,15 +20,14 @@ use clap::{Parser, ValueEnum, value_parser};
 
 use self::workload::Workload;
 use crate::affinity::{Cores, pin_to};
-use crate::cluster::member::{Member, MemberOptions, Program};
-use crate::cluster::{check_directory, raise_file_limit};
+use crate::arguments::{Servers, seconds};
+use crate::cluster::member::{Member, MemberOptions};
+use crate::cluster::raise_file_limit;
 use crate::error::BenchError;
 use crate::report::{self, units};
 
 /// The most cores of a member.
 const CORES_MAX: i64 = 64;
-/// The disk space that even the smallest run needs.
-const DISK_BYTES_MIN: u64 = 512 << 20;
 
 /// Measure many keyspaces, shards and cores against their goals
 #[derive(Debug, Parser)]
@@ -54,7 +51,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..=4_096))]
     clients: u16,
     /// The length of each measured window
-    #[arg(long, default_value = "5", value_parser = parse_seconds)]
+    #[arg(long, default_value = "5", value_parser = seconds(0.01, 3600.0))]
     seconds: Duration,
     /// The number of puts per core that are measured in process
     #[arg(long, default_value_t = 500_000, value_parser = value_parser!(u64).range(1..))]
@@ -62,12 +59,8 @@ pub struct Arguments {
     /// How often `shards` and `cores` measure each case
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The corestone binary [default: the one beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
-    /// Where the members keep their data
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
     /// More flags for every member, after `--`
     #[arg(last = true)]
     flags: Vec<String>,
@@ -85,20 +78,10 @@ enum Phase {
     Isolation,
 }
 
-pub(super) fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
-    let seconds = text.parse().ok().filter(|seconds| (0.01..=3_600.0).contains(seconds));
-    seconds.map(Duration::from_secs_f64).ok_or("give a number from 0.01 to 3600")
-}
-
 impl Arguments {
     /// The options of a member on `cpus` CPUs, or on all of them if that is 0.
     fn member_options(&self, cpus: usize) -> MemberOptions {
-        MemberOptions {
-            program: Program::corestone(self.corestone.clone()),
-            cores: cpus,
-            directory: self.directory.clone(),
-            flags: self.flags.clone(),
-        }
+        self.servers.member(self.servers.corestone(), cpus, &self.flags)
     }
 
     /// Starts a one-member cluster on `cores` CPUs, and moves this thread to the others.
@@ -124,11 +107,10 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
         let text = "the phase `cores` needs --shards to be a multiple of --cores";
         return Err(BenchError::Usage(text.to_owned()));
     }
-    let version = arguments.member_options(0).program.version()?;
-    check_directory(&arguments.directory, DISK_BYTES_MIN)?;
+    let version = arguments.servers.check(&[arguments.servers.corestone()], 0)?;
     raise_file_limit(0)?;
     let cpus = Cores::allowed()?;
-    println!("corestone {version}; {}", report::machine());
+    println!("{version}; {}", report::machine());
     for phase in &arguments.phases {
         println!();
         pin_to(cpus.of_member(0))?;

@@ -13,12 +13,13 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum, value_parser};
 use corestone_client::KeyspaceOptions;
 
-use super::{DISK_BYTES_MIN, Goal, calls, parse_seconds, print_figure};
-use crate::affinity::{Cores, pin_to, run_on};
-use crate::client::{BlockingClient, Endpoint, Security};
-use crate::cluster::member::{Member, MemberOptions};
-use crate::cluster::{Kind, PREFIX, Program, check_directory, enable_auth};
-use crate::error::{BenchError, io_error};
+use super::{Goal, calls, print_figure};
+use crate::affinity::{Cores, pin_to};
+use crate::arguments::{Servers, seconds};
+use crate::client::{BlockingClient, Security};
+use crate::cluster::member::Member;
+use crate::cluster::{Kind, PREFIX, Program, enable_auth};
+use crate::error::BenchError;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Tally};
 use crate::report;
 
@@ -39,7 +40,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u64).range(1..=10_000_000))]
     keys: u64,
     /// The length of each measured window
-    #[arg(long, default_value = "3", value_parser = parse_seconds)]
+    #[arg(long, default_value = "3", value_parser = seconds(0.01, 3600.0))]
     seconds: Duration,
     /// How often a window alone and a window beside the noise alternate
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
@@ -47,12 +48,8 @@ pub struct Arguments {
     /// Also measure this etcd binary, with a prefix for each tenant
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
-    /// The corestone binary [default: the one beside this program, or in PATH]
-    #[arg(long, value_name = "PATH")]
-    corestone: Option<PathBuf>,
-    /// Where the members keep their data
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
     /// More flags for both servers, after `--`
     #[arg(last = true)]
     flags: Vec<String>,
@@ -97,12 +94,8 @@ struct Measured {
 /// # Errors
 /// If a member does not start, or a load cannot be set up.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    let mut programs = vec![Program::corestone(arguments.corestone.clone())];
-    programs.extend(arguments.etcd.clone().map(Program::Etcd));
-    let named = |it: &Program| Ok(format!("{} {}", it.name(), it.version()?));
-    let versions = programs.iter().map(named).collect::<Result<Vec<_>, BenchError>>()?;
-    check_directory(&arguments.directory, DISK_BYTES_MIN)?;
-    println!("{}; {}", versions.join(", "), report::machine());
+    let programs = arguments.servers.and_etcd(&arguments.etcd);
+    println!("{}; {}", arguments.servers.check(&programs, 0)?, report::machine());
     pin_to(Cores::allowed()?.of_load(1))?;
     for &noise in &arguments.noise {
         for program in &programs {
@@ -123,9 +116,7 @@ fn measure(
     noise: Noise,
     sums: &mut Measured,
 ) -> Result<(), BenchError> {
-    let (directory, flags) = (arguments.directory.clone(), arguments.flags.clone());
-    let member =
-        Member::start(&MemberOptions { program: program.clone(), cores: 1, directory, flags })?;
+    let member = Member::start(&arguments.servers.member(program.clone(), 1, &arguments.flags))?;
     let [quiet, noisy] = prepare(&member, program.kind(), noise, arguments.keys)?;
     // A new member still prepares WAL files, which must not raise the latency alone.
     let windows = [arguments.seconds / 2, arguments.seconds];
@@ -135,11 +126,7 @@ fn measure(
     if noisy.operation.needs_fill() {
         noisy.fill()?;
     }
-    let noisy = run_on(Cores::allowed()?.of_load(1), || {
-        // The two generators may share a CPU, where the quiet one must not wait for the other.
-        rustix::process::nice(19).map_err(io_error("lowering the priority of the noise"))?;
-        noisy.start()
-    })?;
+    let noisy = noisy.start_as_noise(Cores::allowed()?.of_load(1))?;
     let beside = quiet.measure(windows, &[member.process()])?;
     sums.noise.merge(&noisy.next_window());
     sums.beside.merge(&beside.tally);
@@ -152,7 +139,7 @@ fn prepare(member: &Member, kind: Kind, noise: Noise, keys: u64) -> Result<[Plan
     if kind == Kind::Corestone {
         calls::create(member, &TENANTS, KeyspaceOptions::default())?;
     }
-    let endpoint = Endpoint::parse(&member.client_address())?;
+    let endpoint = member.endpoint();
     let plan = |tenant, operation, keys, pacing| {
         let data =
             DataSet::new(&format!("{PREFIX}{tenant}/"), keys, SIZES_BYTES, Distribution::Uniform);

@@ -2,12 +2,9 @@
 //!
 //! Invariant: the two cases of a comparison alternate, and each run has a new member.
 
-use std::time::Instant;
-
 use corestone_client::KeyspaceOptions;
 
-use super::calls::{self, metrics_of};
-use super::load::{Expected, Load};
+use super::calls;
 use super::workload::Workload;
 use super::{Arguments, Goal, print_figure};
 use crate::affinity::Cores;
@@ -15,9 +12,10 @@ use crate::cluster::cpu_time_of;
 use crate::cluster::member::Member;
 use crate::error::BenchError;
 use crate::interrupt;
+use crate::load::{Operation, Plan, Running};
 use crate::programs::step::cores::puts_per_s;
-use crate::report::median;
 use crate::report::units::counted;
+use crate::statistics::median;
 
 const KEYSPACE: &str = "sharded";
 const CROSS_CORE_CALLS: &str = "corestone_cross_core_calls_total";
@@ -86,7 +84,7 @@ fn alternate<T>(
 }
 
 fn medians(runs: &[Vec<Run>; 2], figure: fn(&Run) -> f64) -> [f64; 2] {
-    runs.each_ref().map(|runs| median(runs.iter().map(figure).collect()))
+    runs.each_ref().map(|runs| median(runs.iter().map(figure)))
 }
 
 /// Prints a figure of both cases, and the ratio of the second to the first.
@@ -102,18 +100,21 @@ fn measure(arguments: &Arguments, workload: Workload) -> Result<Run, BenchError>
     let options = KeyspaceOptions { shards: workload.shards, ..KeyspaceOptions::default() };
     calls::create(&member, &[KEYSPACE], options)?;
     let crossed = counter(&member, CROSS_CORE_CALLS)?;
-    let mut load = Load::start(&member, KEYSPACE, workload, Expected::Success)?;
+    let plans = workload.warm_up(&member, KEYSPACE, Operation::Put)?;
+    let loads = plans.into_iter().map(Plan::start).collect::<Result<Vec<_>, _>>()?;
     let sample = || -> Result<_, BenchError> {
         let syncs = counter(&member, WAL_SYNCS)?;
-        Ok((Instant::now(), load.counted(), cpu_time_of(member.process())?, syncs))
+        let tallies: Vec<_> = loads.iter().map(Running::next_window).collect();
+        tallies.iter().try_for_each(|tally| tally.check())?;
+        Ok((tallies, cpu_time_of(member.process())?, syncs))
     };
-    let (begin, puts_before, cpu_before, syncs_before) = sample()?;
+    let (_, cpu_before, syncs_before) = sample()?;
     interrupt::sleep(arguments.seconds)?;
-    let (end, puts_after, cpu_after, syncs_after) = sample()?;
-    load.stop()?;
-    let puts = (puts_after - puts_before) as f64;
+    let (tallies, cpu_after, syncs_after) = sample()?;
+    loads.into_iter().try_for_each(|load| load.stop().map(drop))?;
+    let puts = tallies.iter().map(|tally| tally.calls() as f64).sum::<f64>();
     Ok(Run {
-        puts_per_s: puts / (end - begin).as_secs_f64(),
+        puts_per_s: tallies.iter().map(|tally| tally.per_s()).sum(),
         cpu_per_put_us: (cpu_after - cpu_before).as_secs_f64() * 1e6 / puts,
         syncs_per_put: (syncs_after - syncs_before) as f64 / puts,
         cross_core_calls: counter(&member, CROSS_CORE_CALLS)? - crossed,
@@ -122,6 +123,6 @@ fn measure(arguments: &Arguments, workload: Workload) -> Result<Run, BenchError>
 
 fn counter(member: &Member, name: &str) -> Result<u64, BenchError> {
     member.check()?;
-    let value = metrics_of(member)?.count(name);
+    let value = member.metrics()?.count(name);
     value.ok_or_else(|| BenchError::Member(format!("it does not report the metric {name}")))
 }

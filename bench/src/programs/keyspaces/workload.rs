@@ -1,14 +1,18 @@
 //! Describes a load of puts on a sharded keyspace, and divides its keys among the cores.
 //!
-//! Invariant: the keys and their order depend only on their number, not on the number of shards.
+//! Invariants:
+//! - The keys and their order depend only on their number, not on the number of shards.
+//! - A put goes to a connection on the core that runs its shard.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use api::keyspace::shard_of;
-use bytes::Bytes;
+use corestone_client::Pipeline;
 
+use super::calls::{address_of, block_on, endpoint_of, in_time};
+use crate::cluster::member::Member;
 use crate::error::BenchError;
-use crate::load::{DataSet, Distribution};
+use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol, Running};
 
 /// The connections to each core.
 pub const CONNECTIONS: usize = 4;
@@ -34,51 +38,54 @@ impl Workload {
         self.clients.div_ceil(CONNECTIONS)
     }
 
-    /// The keys of the core that runs `shards`.
+    /// The keys of the core that runs `shards`, as an endless cycle in a shuffled order, and their number.
     ///
     /// # Errors
     /// If these shards have no key.
-    pub fn keys_of(&self, shards: &[u16]) -> Result<Keys, BenchError> {
+    pub fn keys_of(&self, shards: &[u16]) -> Result<(DataSet, u64), BenchError> {
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
         let count = self.keys * u64::from(self.cores);
-        let mut data = DataSet::new("k/", count, sizes, Distribution::Shuffled);
-        let (mut puts, mut key) = (Vec::new(), Vec::new());
-        for _ in 0..count {
-            let value = data.next_put(&mut key);
-            let shard = shard_of(&key, self.shards);
-            if shards.contains(&shard) {
-                puts.push((shard, key.clone(), value));
-            }
+        DataSet::new("k/", count, sizes, Distribution::Shuffled)
+            .only(|key| shards.contains(&shard_of(key, self.shards)))
+            .ok_or_else(|| BenchError::Usage("a core has no keys; raise --keys".to_owned()))
+    }
+
+    /// Returns a load over real connections for each of the member's cores, once each core has
+    /// completed as many calls as it has keys.
+    ///
+    /// # Errors
+    /// If the shards are not on the expected cores, or a call fails.
+    pub fn warm_up(
+        &self,
+        member: &Member,
+        keyspace: &'static str,
+        operation: Operation,
+    ) -> Result<Vec<Plan>, BenchError> {
+        let address = address_of(member);
+        let (_, map) = block_on(in_time(Pipeline::connect_to_shard(&address, keyspace, 0)))?;
+        let mut shards_by_core = BTreeMap::<u16, Vec<u16>>::new();
+        for (shard, core) in (0..).zip(map.cores) {
+            shards_by_core.entry(core).or_default().push(shard);
         }
-        if puts.is_empty() {
-            return Err(BenchError::Usage("a core has no keys; raise --keys".to_owned()));
+        if shards_by_core.len() != usize::from(self.cores) {
+            let (actual, wanted) = (shards_by_core.len(), self.cores);
+            let text = format!("the member runs the shards on {actual} cores instead of {wanted}");
+            return Err(BenchError::Other(text));
         }
-        Ok(Keys { puts: puts.into(), next: 0 })
-    }
-}
-
-/// An endless cycle through one core's keys, in a shuffled order.
-#[derive(Clone)]
-pub struct Keys {
-    puts: Arc<[(u16, Vec<u8>, Bytes)]>,
-    next: usize,
-}
-
-impl Keys {
-    /// The number of keys.
-    pub fn count(&self) -> u64 {
-        self.puts.len() as u64
-    }
-
-    /// A copy for one of the core's connections, which starts at its own part of the cycle.
-    pub fn of_connection(&self, number: usize) -> Keys {
-        Keys { next: self.puts.len() * number / CONNECTIONS, ..self.clone() }
-    }
-
-    /// The next shard, key and value.
-    pub fn next_put(&mut self) -> (u16, &[u8], &[u8]) {
-        let (shard, key, value) = &self.puts[self.next];
-        self.next = (self.next + 1) % self.puts.len();
-        (*shard, key, value)
+        let (mut plans, mut loads) = (Vec::new(), Vec::<Running>::new());
+        for shards in shards_by_core.values() {
+            let endpoint = endpoint_of(member).with_keyspace(keyspace).near_shard(shards[0]);
+            let (data, keys) = self.keys_of(shards)?;
+            let plan = Plan {
+                protocol: Protocol::Binary,
+                connections: CONNECTIONS,
+                pacing: Pacing::Closed { outstanding: CONNECTIONS * self.calls_per_connection() },
+                ..Plan::new(vec![endpoint], operation, data)
+            };
+            loads.push(Plan { calls: Some(keys), ..plan.clone() }.start()?);
+            plans.push(plan);
+        }
+        loads.into_iter().try_for_each(|load| load.join()?.check())?;
+        Ok(plans)
     }
 }

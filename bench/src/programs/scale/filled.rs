@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::{Arguments, steady};
 use crate::affinity::{Cores, pin_to};
-use crate::client::{BlockingClient, Endpoint};
 use crate::cluster::member::{Member, MemberOptions};
 use crate::error::BenchError;
 use crate::interrupt;
-use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
-use crate::report::{median, mib, ms};
+use crate::load::{DataSet, Distribution, Operation, Plan, Protocol};
+use crate::report::ms;
+use crate::report::units::size;
+use crate::statistics::median;
 
 pub(super) fn measure_shuffled(
     arguments: &Arguments,
@@ -65,29 +66,18 @@ fn filled(
 
 /// Writes `count` keys as fast as the member accepts them.
 fn write(member: &Member, data: DataSet, count: u64) -> Result<(), BenchError> {
-    let (protocol, address, connections) = match member.binary_address() {
-        Some(address) => (Protocol::Binary, address, 4),
-        None => (Protocol::Grpc, member.client_address(), 16),
+    let (protocol, endpoint, connections) = match member.binary_endpoint() {
+        Some(endpoint) => (Protocol::Binary, endpoint, 4),
+        None => (Protocol::Grpc, member.endpoint(), 16),
     };
-    let endpoints = vec![Endpoint::parse(&address)?];
-    let plan = Plan {
-        protocol,
-        connections,
-        pacing: Pacing::Closed { outstanding: 256 },
-        calls: Some(count),
-        ..Plan::new(endpoints, Operation::Put, data)
-    };
-    let tally = plan.start()?.join()?;
-    match tally.failure {
-        None => Ok(()),
-        Some(text) => Err(BenchError::Call(text)),
-    }
+    Plan { protocol, connections, ..Plan::new(vec![endpoint], Operation::Put, data) }
+        .complete(count)
 }
 
 /// Measures resident memory before and after a compaction. All keys are read first, because a page
 /// counts as resident only once it has been touched.
 fn measure_memory(member: &Member, data: &DataSet) -> Result<(), BenchError> {
-    let mut client = BlockingClient::connect(&member.client_address())?;
+    let mut client = member.client()?;
     client.read_everything()?;
     print_memory("before a compaction, everything read", member, data)?;
     let revision = client.put(b"mark", b"")?;
@@ -121,16 +111,16 @@ fn print_memory(when: &str, member: &Member, data: &DataSet) -> Result<(), Bench
     println!(
         "resident {when}: {:.2} x live ({}: private {}, mapped {}; on disk {})",
         memory.resident_bytes() as f64 / live,
-        mib(memory.resident_bytes()),
-        mib(memory.anonymous_bytes),
-        mib(memory.file_bytes),
-        mib(member.disk_size_bytes()?)
+        size(memory.resident_bytes()),
+        size(memory.anonymous_bytes),
+        size(memory.file_bytes),
+        size(member.disk_size_bytes()?)
     );
     Ok(())
 }
 
 fn measure_count(member: &Member, data: &DataSet) -> Result<(), BenchError> {
-    let mut client = BlockingClient::connect(&member.client_address())?;
+    let mut client = member.client()?;
     let mut times_ms = Vec::new();
     for _ in 0..COUNTS {
         let begin = Instant::now();

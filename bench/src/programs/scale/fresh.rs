@@ -9,7 +9,8 @@ use super::Arguments;
 use crate::cluster::member::{Member, MemberOptions, cpu_time_of};
 use crate::error::BenchError;
 use crate::interrupt;
-use crate::report::{median, mib};
+use crate::report::units::size;
+use crate::statistics::median;
 
 pub(super) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<(), BenchError> {
     let options = MemberOptions { cores: 0, ..options.clone() };
@@ -37,10 +38,10 @@ fn measure_idle(options: &MemberOptions) -> Result<(), BenchError> {
         "idle: {:.2} % of a core over {} s, resident {} (private {}, mapped {}), on disk {}",
         100.0 * cpu.as_secs_f64() / IDLE.as_secs_f64(),
         IDLE.as_secs(),
-        mib(memory.resident_bytes()),
-        mib(memory.anonymous_bytes),
-        mib(memory.file_bytes),
-        mib(member.disk_size_bytes()?)
+        size(memory.resident_bytes()),
+        size(memory.anonymous_bytes),
+        size(memory.file_bytes),
+        size(member.disk_size_bytes()?)
     );
     Ok(())
 }

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use crate::cluster::member::{MemberOptions, Program};
+use crate::arguments::Servers;
 use crate::error::BenchError;
 use crate::report;
 
@@ -47,18 +47,14 @@ pub struct Arguments {
     #[arg(long, value_enum, value_delimiter = ',',
           default_values_t = [Part::Fresh, Part::Shuffled, Part::Ordered])]
     parts: Vec<Part>,
-    /// Path of the corestone binary [default: the one next to this program].
-    #[arg(long)]
-    program: Option<PathBuf>,
     /// Also measure this etcd binary.
     #[arg(long)]
     etcd: Option<PathBuf>,
     /// Measure only etcd.
     #[arg(long, requires = "etcd")]
     etcd_only: bool,
-    /// Directory in which to create data directories.
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    directory: PathBuf,
+    #[command(flatten)]
+    servers: Servers,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -77,21 +73,11 @@ enum Part {
 /// # Errors
 /// If a member does not start or a request fails.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    println!("{}", report::machine());
-    let mut programs = Vec::new();
-    if !arguments.etcd_only {
-        let given = arguments.program.clone().map(Program::Corestone);
-        programs.push(given.map_or_else(Program::sibling, Ok)?);
-    }
-    programs.extend(arguments.etcd.clone().map(Program::Etcd));
+    let programs = &arguments.servers.and_etcd(&arguments.etcd)[arguments.etcd_only.into()..];
+    println!("{}; {}", arguments.servers.check(programs, 0)?, report::machine());
     for program in programs {
         println!("## {}", program.name());
-        let options = MemberOptions {
-            program,
-            cores: 1,
-            directory: arguments.directory.clone(),
-            flags: Vec::new(),
-        };
+        let options = arguments.servers.member(program.clone(), 1, &[]);
         for part in &arguments.parts {
             match part {
                 Part::Fresh => fresh::measure(arguments, &options)?,

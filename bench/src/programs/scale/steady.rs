@@ -9,13 +9,13 @@ use bytes::Bytes;
 
 use super::Arguments;
 use crate::affinity::{Cores, pin_to};
-use crate::client::{BlockingClient, Endpoint};
+use crate::client::BlockingClient;
 use crate::cluster::member::Member;
-use crate::cluster::metrics::Buckets;
 use crate::error::{BenchError, io_error};
 use crate::interrupt;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
-use crate::report::{median, ms};
+use crate::report::ms;
+use crate::statistics::median;
 
 pub(super) fn measure(
     arguments: &Arguments,
@@ -47,20 +47,16 @@ pub(super) fn measure(
     })?;
     let tally = steady.running.stop()?;
     pin_to(Cores::allowed()?.of_member(0))?;
-    match tally.failure {
-        None => Ok(()),
-        Some(text) => Err(BenchError::Call(text)),
-    }
+    tally.check()
 }
 
 fn start(arguments: &Arguments, member: &Member) -> Result<Running, BenchError> {
     let sizes = [arguments.key_bytes, arguments.value_bytes];
-    let endpoints = vec![Endpoint::parse(&member.client_address())?];
     let data = DataSet::new("steady/", STEADY_KEYS, sizes, Distribution::Uniform);
     let plan = Plan {
         connections: 4,
         pacing: Pacing::Open { per_s: arguments.rate },
-        ..Plan::new(endpoints, Operation::Put, data)
+        ..Plan::new(vec![member.endpoint()], Operation::Put, data)
     };
     plan.start()
 }
@@ -117,12 +113,12 @@ impl Steady<'_> {
         title: &str,
         work: &mut (dyn FnMut(&mut BlockingClient) -> Result<String, BenchError> + Send),
     ) -> Result<Duration, BenchError> {
-        let address = self.member.client_address();
-        let steps_before = Buckets::fetch(&address, STEP_HISTOGRAM)?;
+        let member = self.member;
+        let steps_before = member.metrics()?.buckets(STEP_HISTOGRAM);
         let begin = self.running.begin_window();
         let done = std::thread::scope(|scope| {
             let worker = scope.spawn(|| {
-                let mut client = BlockingClient::connect(&address)?;
+                let mut client = member.client()?;
                 rustix::process::nice(NICENESS).map_err(io_error("lowering the priority"))?;
                 let begin = Instant::now();
                 let text = work(&mut client)?;
@@ -134,7 +130,7 @@ impl Steady<'_> {
         interrupt::sleep(rest.max(DRAIN))?;
         let tally = self.running.end_window();
         let (text, elapsed) = done?;
-        let steps = Buckets::fetch(&address, STEP_HISTOGRAM)?.since(&steps_before);
+        let steps = member.metrics()?.buckets(STEP_HISTOGRAM).since(&steps_before);
         let mut line = format!(
             "puts beside {title} ({text}{}took {}): p50 {}, p99 {}, max {}",
             if text.is_empty() { "" } else { ", " },

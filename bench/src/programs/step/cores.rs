@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use api::PutRequest;
-use api::keyspace::KeyspaceOptions;
+use api::keyspace::{KeyspaceOptions, shard_of};
 use api::wire::{KeyspaceRequest, Request};
 use cost::client::{Client, Protocol};
 use cost::driver::{Driver, Mesh};
@@ -19,7 +19,8 @@ use shard::input::CoreId;
 use crate::affinity::{Cores, pin_to};
 use crate::error::BenchError;
 use crate::interrupt;
-use crate::programs::keyspaces::workload::{CONNECTIONS, Keys, Workload};
+use crate::load::DataSet;
+use crate::programs::keyspaces::workload::{CONNECTIONS, Workload};
 
 const KEYSPACE: &str = "sharded";
 /// How long a core waits for its shards, or for the other cores.
@@ -89,8 +90,8 @@ fn run_core(
         client.request_to(Some(shards[0]), &KeyspaceRequest::Select { name: KEYSPACE, id: 0 });
     }
     wait(&mut core, line, responded)?;
-    let mut keys = workload.keys_of(&shards)?;
-    put(&mut core, keys.count(), &mut keys, workload)?;
+    let (mut keys, count) = workload.keys_of(&shards)?;
+    put(&mut core, count, &mut keys, workload)?;
     line.ready_cores.fetch_add(1, Ordering::SeqCst);
     wait(&mut core, line, |_| {
         (line.ready_cores.load(Ordering::SeqCst) == workload.cores).then_some(())
@@ -125,11 +126,17 @@ fn wait<T>(
     }
 }
 
-fn put(core: &mut Load, count: u64, keys: &mut Keys, workload: Workload) -> Result<(), BenchError> {
+fn put(
+    core: &mut Load,
+    count: u64,
+    keys: &mut DataSet,
+    workload: Workload,
+) -> Result<(), BenchError> {
+    let mut key = Vec::new();
     let call = |client: &mut Client| {
-        let (shard, key, value) = keys.next_put();
-        let put = PutRequest { key, value, ..PutRequest::default() };
-        client.request_to(Some(shard), &Request::Put(put));
+        let value = keys.next_put(&mut key);
+        let put = PutRequest { key: &key, value: &value, ..PutRequest::default() };
+        client.request_to(Some(shard_of(&key, workload.shards)), &Request::Put(put));
     };
     core.run(count, workload.calls_per_connection(), call, interrupt::check)
 }

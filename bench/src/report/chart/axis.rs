@@ -1,5 +1,8 @@
 //! Chooses an axis's range and round ticks, and maps values to pixels for plotters.
 //!
+//! plotters' own logarithmic axis would label only the powers of ten, so latencies from 120 to 900 µs
+//! would have no label at all. If it may use more labels, it adds all nine multiples, which overlap.
+//!
 //! Invariant: whatever the values, an axis has a finite, non-empty range, and maps every value to
 //! a pixel within it.
 
@@ -98,6 +101,9 @@ impl ValueFormatter<f64> for Axis {
 
 #[cfg(test)]
 mod tests {
+    use plotters::coord::combinators::{IntoLogRange, LogCoord};
+    use plotters::coord::ranged1d::BoldPoints;
+
     use super::*;
     use crate::report::units;
 
@@ -112,6 +118,14 @@ mod tests {
         let wide = Axis::logarithmic([70.0, 1.5e5], units::duration);
         assert_eq!(labels(&wide), ["100 µs", "1 ms", "10 ms", "100 ms"]);
         assert_eq!(labels(&Axis::linear([-2.5, 6.1], units::number)), ["−2", "0", "2", "4", "6"]);
+    }
+
+    #[test]
+    fn a_range_within_a_power_of_ten_has_labels_unlike_in_plotters() {
+        let theirs = LogCoord::from((120.0..900.0).log_scale());
+        assert_eq!(theirs.key_points(BoldPoints(MAX_TICKS)), [0.0; 0]);
+        let ours = Axis::logarithmic([120.0, 900.0], units::duration);
+        assert_eq!(labels(&ours), ["100 µs", "200 µs", "500 µs", "1 ms"]);
     }
 
     #[test]

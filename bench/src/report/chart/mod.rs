@@ -1,6 +1,9 @@
 //! Draws charts as SVG. A chart has its own background, title, legend and notes, so it can be
 //! shown alone, on a light or a dark page.
 //!
+//! plotters draws the shapes, the text and the grids. The layout is ours, because plotters cuts off a
+//! title or a label that is too long, and puts its legend over the data.
+//!
 //! Invariant: the height follows from the content, and text is wrapped or shortened to the width.
 
 mod axis;
