@@ -73,6 +73,8 @@ pub struct World {
     is_loss_due: bool,
     /// How far the watches on all keys were behind when the run was last extended.
     audit_lag: i64,
+    /// The run has been extended until the idle stores have made their checkpoints.
+    has_awaited_checkpoints: bool,
     pub(super) random: Random,
     pub(super) queue: Queue,
     pub(super) network: Network,
@@ -115,6 +117,7 @@ impl World {
             is_over: false,
             tie: Default::default(),
             audit_lag: i64::MAX,
+            has_awaited_checkpoints: false,
             is_loss_due: plan.keyspaces.as_ref().is_some_and(|it| it.ends_with_loss),
             random,
             queue: Queue::default(),
@@ -243,6 +246,12 @@ impl World {
                 // With large values on a slow link, a watch may still be catching up.
                 let lag = self.clients.audit_lag();
                 self.is_over = lag == 0 || std::mem::replace(&mut self.audit_lag, lag) <= lag;
+                // The scrub walks the current trees. A page that a write has replaced there stays in the newest
+                // checkpoint, corrupt or not, until the next one.
+                if self.is_over && !self.has_awaited_checkpoints && self.check_scrubbed().is_err() {
+                    (self.is_over, self.has_awaited_checkpoints) = (false, true);
+                    return self.queue.push(self.now_us + IDLE_CHECKPOINT_US, Event::Phase);
+                }
                 return self.queue.push(self.now_us + PROBING_US, Event::Phase);
             }
         };
@@ -304,25 +313,36 @@ impl World {
             && peers.map(|peer| interval(*peer)).max() == Some(interval(slot))
     }
 
-    /// Checks the contents of all disks at the end of a run.
-    fn check_disks(&mut self) -> Result<(), Violation> {
-        (0..self.members.count()).try_for_each(|slot| {
-            if self.members[slot].standing == Standing::Gone {
-                return Ok(());
-            }
-            let disk = &self.members[slot].disk;
+    /// Checks the stores that may have been corrupt, if the scrub must have repaired them. Returns their number.
+    fn check_scrubbed(&mut self) -> Result<usize, Violation> {
+        let mut count = 0;
+        for slot in (0..self.members.count()).filter(|slot| self.plan.may_be_corrupt(*slot)) {
+            let Member { disk, standing, .. } = &self.members[slot];
             for group in disk.stores.keys().copied() {
-                if !self.plan.may_be_corrupt(slot) {
-                    self.checks.check_trees((slot, group), disk)?;
-                } else if self.is_scrubbed(slot, group) {
+                if *standing != Standing::Gone && self.is_scrubbed(slot, group) {
                     self.checks.check_trees((slot, group), disk).map_err(|violation| {
                         Violation {
                             what: format!("the scrub has left a corrupt page: {}", violation.what),
                             ..violation
                         }
                     })?;
-                    self.coverage.add(Counter::ScrubbedDisk);
+                    count += 1;
                 }
+            }
+        }
+        Ok(count)
+    }
+
+    /// Checks the contents of all disks at the end of a run.
+    fn check_disks(&mut self) -> Result<(), Violation> {
+        (0..self.check_scrubbed()?).for_each(|_| self.coverage.add(Counter::ScrubbedDisk));
+        (0..self.members.count()).try_for_each(|slot| {
+            if self.members[slot].standing == Standing::Gone {
+                return Ok(());
+            }
+            let disk = &self.members[slot].disk;
+            for group in disk.stores.keys().filter(|_| !self.plan.may_be_corrupt(slot)) {
+                self.checks.check_trees((slot, *group), disk)?;
             }
             self.checks.check_logs(slot, disk, &mut self.trace, self.now_us)
         })
@@ -331,5 +351,7 @@ impl World {
 
 /// After this time plus a few election timeouts, every lease that clients request has expired.
 const LEASES_END_US: u64 = 9_000_000;
+/// A store that has changed little makes its checkpoint when it has been idle for 30 s.
+const IDLE_CHECKPOINT_US: u64 = 33_000_000;
 /// The time that members have to serve the final probes.
 const PROBING_US: u64 = 3_000_000;
