@@ -5,9 +5,9 @@
 #   tuning/release.sh [--profile NAME | --binary FILE] [--binary-only] [DIRECTORY]
 #
 # The files go to DIRECTORY, by default target/dist. --profile selects a cargo profile other than
-# dist. --binary builds nothing: it takes that server, and corestone-bench if it is beside it.
-# --binary-only writes just the server. A build needs Rust, a C compiler and a static glibc 2.34 or
-# later. Without dpkg-deb, the Debian package is left out.
+# dist. --binary compiles nothing: it takes that server, and corestone-bench if it is beside it.
+# --binary-only writes just the server. The notices need cargo. A build also needs a C compiler and a static
+# glibc 2.34 or later. Without dpkg-deb, the Debian package is left out.
 set -euo pipefail
 umask 022
 
@@ -65,6 +65,7 @@ install_files() {
     # The manual links to the pages for contributors.
     cp -r --parents ./*.md LICENSE docs tuning {bench,raft}/README.md tests/*.md tests/*/README.md \
         net/proto/*.proto "$doc"
+    tuning/notices.sh >"$doc/NOTICES"
     chmod -R u=rwX,go=rX "$doc"
     install -m 644 tuning/debian/copyright "$doc"
 }

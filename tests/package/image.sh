@@ -7,6 +7,7 @@ manifest=$repository/tuning/kubernetes/statefulset.yaml
 
 expect "Apache License" cat "$1/usr/share/doc/corestone/LICENSE"
 expect "GNU C Library" cat "$1/usr/share/doc/corestone/copyright"
+expect "aws-lc-sys" grep -m 1 aws-lc-sys "$1/usr/share/doc/corestone/NOTICES"
 
 create_pod defaults 10.0.0.2
 start_pod defaults corestone

@@ -9,6 +9,7 @@ shift
 repository=$(dirname "$0")/../..
 "$repository/tuning/release.sh" "$@" --binary-only "$root/usr/local/bin"
 install -D -m 644 -t "$root/usr/share/doc/corestone" "$repository"/{LICENSE,tuning/debian/copyright}
+"$repository/tuning/notices.sh" >"$root/usr/share/doc/corestone/NOTICES"
 # Manifests that were written for etcd's image run these names.
 ln -sfn corestone "$root/usr/local/bin/etcd"
 ln -sfn corestone "$root/usr/local/bin/etcdctl"
