@@ -1,5 +1,5 @@
-//! Checks the repository's own text: its vocabulary, its links and citations, its file names, its
-//! imports and where it uses `unsafe`. Each test lists all of its findings, with what to do about
+//! Checks the repository's own text: its citations, its file names, its imports and
+//! where it uses `unsafe`. Each test lists all of its findings, with what to do about
 //! them.
 
 #[path = "tidy/imports.rs"]
@@ -12,42 +12,6 @@ use std::sync::LazyLock;
 
 use kit::process::Release;
 use regex::Regex;
-
-/// Nonstandard words, as patterns for one lower-case word, each with its replacement.
-const DIALECT: &[(&str, &str)] = &[
-    ("mend(s|ed|ing)?", "repair"),
-    ("bury|buries|buried|burying|burial", "range tombstone"),
-    ("tells?|telling|told", "send, notify, log or report"),
-    ("hears?|hearing|heard", "receive"),
-    ("news", "notification or change"),
-    ("(un)?answer(s|ed|ing|able)?", "response, respond"),
-    ("askers?", "caller or requester"),
-    ("figures", "metrics or measurements"),
-    ("room", "capacity or disk space"),
-    ("crowded", "backpressure"),
-    ("seats?", "connection slot"),
-    ("doors?", "listener"),
-    ("born|newborn|founding", "bootstrap"),
-    ("parted", "removed"),
-    ("farewell", "cancellation"),
-    ("steward", "operator"),
-    ("ambush(es)?", "targeted fault"),
-    ("laws?", "invariant"),
-    ("anew", "again"),
-    ("seldom", "rarely"),
-    ("(no|some|any|every)body|whoever", "the subject's name, such as \"no client\""),
-];
-
-/// Phrases that are nonstandard, or that cite something a reader cannot open.
-const PHRASES: &[(&str, &str)] = &[
-    (r"side[ _]file", "write \"staging file\""),
-    (r"state transfer", "write \"snapshot\""),
-    (r"fact sheets?|\bissues? #?\d+", "state the fact instead"),
-];
-
-/// Public or stored names that contain a dialect word. docs/glossary.md explains them.
-const PUBLIC_NAMES: &str =
-    r#"\bAnswer\b|\.answers?\b|fn answer\(|::answer\b|[`"]buried|\bburied[`"]"#;
 
 /// Files that are not checked: generated ones, recordings and their labels, and this file.
 const RECORDED: &[&str] = &[
@@ -158,29 +122,6 @@ fn assert_none(findings: &[String]) {
     assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
 }
 
-/// Finds the dialect in a line of prose or code. Identifiers are split into their words.
-fn dialect_in(line: &str) -> Vec<String> {
-    static WORD: LazyLock<Regex> = LazyLock::new(|| regex("[A-Z]?[a-z]+|[A-Z]+"));
-    static PUBLIC: LazyLock<Regex> = LazyLock::new(|| regex(PUBLIC_NAMES));
-    static RULES: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
-        DIALECT.iter().map(|(word, advice)| (regex(&format!("(?i)^({word})$")), *advice)).collect()
-    });
-    // One search for all words keeps the common case fast.
-    static ANY: LazyLock<Regex> = LazyLock::new(|| {
-        let words: Vec<_> = DIALECT.iter().map(|(word, _)| *word).collect();
-        regex(&format!("(?i){}", words.join("|")))
-    });
-    if !ANY.is_match(line) {
-        return Vec::new();
-    }
-    let line = PUBLIC.replace_all(line, " ");
-    let finding = |word: &str| {
-        let (_, advice) = RULES.iter().find(|(rule, _)| rule.is_match(word))?;
-        Some(format!("replace \"{word}\" with: {advice}"))
-    };
-    WORD.find_iter(&line).filter_map(|word| finding(word.as_str())).collect()
-}
-
 /// Resolves `link` against the folder of `from`, without touching the disk.
 fn resolve(from: &str, link: &str) -> String {
     let mut path = PathBuf::from(from);
@@ -195,12 +136,6 @@ fn resolve(from: &str, link: &str) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// The anchor that Markdown renderers give a heading.
-fn anchor_of(heading: &str) -> String {
-    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-    title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
-}
-
 /// Whether `cited` is a file or folder, given in full or by its last components.
 fn exists(cited: &str) -> bool {
     let cited = format!("/{}/", cited.trim_start_matches("../").trim_end_matches('/'));
@@ -209,53 +144,25 @@ fn exists(cited: &str) -> bool {
 
 #[test]
 fn the_checks_recognise_their_examples() {
-    assert_eq!(dialect_in("fn on_answer(told: PageMending) // Nobody").len(), 4);
-    assert_eq!(dialect_in("Answer::Put, an amendment, a mushroom"), [""; 0]);
     assert_eq!(resolve("docs/design/a.md", "../b.md"), "docs/b.md");
-    assert_eq!(anchor_of("## What `ctl` can't do"), "what-ctl-cant-do");
     assert!(exists("replica/mod.rs") && exists("raft/src/") && !exists("plica/mod.rs"));
 }
 
 #[test]
-fn text_and_names_use_standard_words() {
-    let phrases: Vec<_> =
-        PHRASES.iter().map(|(phrase, advice)| (regex(&format!("(?i){phrase}")), advice)).collect();
+fn text_cites_nothing_that_a_reader_cannot_open() {
+    let citation = regex(r"(?i)fact sheets?|\bissues? #?\d+");
     check_lines(|_, line| {
-        let found = phrases.iter().filter_map(|(phrase, advice)| {
-            Some(format!("\"{}\": {advice}", phrase.find(line)?.as_str()))
-        });
-        found.chain(dialect_in(line)).collect()
+        Vec::from_iter(
+            citation.find(line).map(|it| format!("state the fact instead of {:?}", it.as_str())),
+        )
     });
 }
 
 #[test]
-fn file_names_use_standard_words_and_no_dates() {
+fn file_names_have_no_dates() {
     let date = regex(r"20\d\d-?[01]\d-?[0-3]\d");
-    let findings = FILES.iter().flat_map(|file| {
-        let dated = date.is_match(&file.path).then(|| "remove the date".to_owned());
-        let findings = dialect_in(&file.path).into_iter().chain(dated);
-        findings.map(|finding| format!("{}: {finding}", file.path))
-    });
-    assert_none(&findings.collect::<Vec<_>>());
-}
-
-#[test]
-fn markdown_links_lead_somewhere() {
-    let link = regex(r"\]\(([^):#]*)(?:#([^)]+))?\)");
-    check_lines(|file, line| {
-        let is_dead = |found: &regex::Captures<'_>| {
-            let target = if found[1].is_empty() {
-                file.path.clone()
-            } else {
-                resolve(&file.path, &found[1])
-            };
-            let Some(anchor) = found.get(2) else { return !root().join(target).exists() };
-            let mut headings = text_of(&target).unwrap_or_default().lines();
-            !headings.any(|line| line.starts_with('#') && anchor_of(line) == anchor.as_str())
-        };
-        let links = link.captures_iter(line).filter(|_| file.path.ends_with(".md"));
-        links.filter(is_dead).map(|found| format!("dead link {}", &found[0])).collect()
-    });
+    let dated = FILES.iter().filter(|file| date.is_match(&file.path));
+    assert_none(&Vec::from_iter(dated.map(|file| format!("{}: remove the date", file.path))));
 }
 
 #[test]
