@@ -15,6 +15,7 @@ pub mod backlog;
 mod blocks;
 pub mod claim;
 mod cluster_version;
+pub mod endpoint;
 pub mod extended;
 mod fence;
 pub mod keyspace;

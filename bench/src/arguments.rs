@@ -65,8 +65,8 @@ pub(crate) fn seconds(min: f64, max: f64) -> impl TypedValueParser<Value = Durat
 }
 
 pub(crate) fn latency(text: &str) -> Result<Duration, &'static str> {
-    let time = text.parse::<jiff::SignedDuration>().ok().filter(|time| time.is_positive());
-    time.map(|time| time.unsigned_abs()).ok_or("expected a time with its unit, such as 10ms")
+    let time = member::config::duration::parse(text).ok().filter(|time| !time.is_zero());
+    time.ok_or("expected a time with its unit, such as 10ms")
 }
 
 pub(crate) fn tick(text: &str) -> Result<Duration, &'static str> {

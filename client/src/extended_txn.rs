@@ -4,7 +4,7 @@ use api::wire::{ClientRequest, CoordinationRequest, Opcode};
 use api::{Compare as Guard, ExtendedOp};
 
 use crate::error::Error;
-use crate::txn::{Txn, check, delete, get, put};
+use crate::txn::{Txn, check, conveniences};
 
 /// Builds a transaction for [`Client::extended_txn`](crate::Client::extended_txn). It is like a [`Txn`], and
 /// also takes the operations of [`ExtendedOp`].
@@ -50,33 +50,7 @@ impl<'a> ExtendedTxn<'a> {
         self
     }
 
-    /// Adds a put that runs if all comparisons are true.
-    #[must_use]
-    pub fn then_put(
-        self,
-        key: &'a (impl AsRef<[u8]> + ?Sized),
-        value: &'a (impl AsRef<[u8]> + ?Sized),
-    ) -> ExtendedTxn<'a> {
-        self.then(put(key.as_ref(), value.as_ref()))
-    }
-
-    /// Adds a deletion of one key that runs if all comparisons are true.
-    #[must_use]
-    pub fn then_delete(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> ExtendedTxn<'a> {
-        self.then(delete(key.as_ref()))
-    }
-
-    /// Adds a read of one key that runs if all comparisons are true.
-    #[must_use]
-    pub fn then_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> ExtendedTxn<'a> {
-        self.then(get(key.as_ref()))
-    }
-
-    /// Adds a read of one key that runs if any comparison is false.
-    #[must_use]
-    pub fn or_else_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> ExtendedTxn<'a> {
-        self.or_else(get(key.as_ref()))
-    }
+    conveniences!('a);
 
     /// Copies the transaction, so that a task can send it after its caller has returned.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, Error> {

@@ -8,6 +8,40 @@ use api::{
 
 use crate::error::{Error, invalid_argument};
 
+/// The methods that both builders offer on top of their `then` and `or_else`.
+macro_rules! conveniences {
+    ($a:lifetime) => {
+        /// Adds a put that runs if all comparisons are true.
+        #[must_use]
+        pub fn then_put(
+            self,
+            key: &$a(impl AsRef<[u8]> + ?Sized),
+            value: &$a(impl AsRef<[u8]> + ?Sized),
+        ) -> Self {
+            self.then($crate::txn::put(key.as_ref(), value.as_ref()))
+        }
+
+        /// Adds a deletion of one key that runs if all comparisons are true.
+        #[must_use]
+        pub fn then_delete(self, key: &$a(impl AsRef<[u8]> + ?Sized)) -> Self {
+            self.then($crate::txn::delete(key.as_ref()))
+        }
+
+        /// Adds a read of one key that runs if all comparisons are true.
+        #[must_use]
+        pub fn then_get(self, key: &$a(impl AsRef<[u8]> + ?Sized)) -> Self {
+            self.then($crate::txn::get(key.as_ref()))
+        }
+
+        /// Adds a read of one key that runs if any comparison is false.
+        #[must_use]
+        pub fn or_else_get(self, key: &$a(impl AsRef<[u8]> + ?Sized)) -> Self {
+            self.or_else($crate::txn::get(key.as_ref()))
+        }
+    };
+}
+pub(crate) use conveniences;
+
 /// Builds a transaction for [`Client::txn`](crate::Client::txn).
 ///
 /// If all comparisons are true, the `then` operations run. Otherwise the `or_else` operations run.
@@ -56,33 +90,7 @@ impl<'a> Txn<'a> {
         self
     }
 
-    /// Adds a put that runs if all comparisons are true.
-    #[must_use]
-    pub fn then_put(
-        self,
-        key: &'a (impl AsRef<[u8]> + ?Sized),
-        value: &'a (impl AsRef<[u8]> + ?Sized),
-    ) -> Txn<'a> {
-        self.then(put(key.as_ref(), value.as_ref()))
-    }
-
-    /// Adds a deletion of one key that runs if all comparisons are true.
-    #[must_use]
-    pub fn then_delete(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
-        self.then(delete(key.as_ref()))
-    }
-
-    /// Adds a read of one key that runs if all comparisons are true.
-    #[must_use]
-    pub fn then_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
-        self.then(get(key.as_ref()))
-    }
-
-    /// Adds a read of one key that runs if any comparison is false.
-    #[must_use]
-    pub fn or_else_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
-        self.or_else(get(key.as_ref()))
-    }
+    conveniences!('a);
 
     /// The request that has been built.
     pub fn request(&self) -> &TxnRequest<'a> {

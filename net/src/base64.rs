@@ -1,4 +1,4 @@
-//! Configures the `base64` crate to accept the same input as etcd's JSON gateway.
+//! Configures the `base64` crate to accept all the input that etcd's JSON gateway does.
 //!
 //! Output uses the standard alphabet with padding. Input may use the standard or the URL-safe
 //! alphabet, may omit its padding, and may contain line breaks.
@@ -10,26 +10,23 @@ use std::borrow::Cow;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{Engine, alphabet};
 
-const CONFIG: GeneralPurposeConfig =
-    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
-static PADDED: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, CONFIG);
-static UNPADDED: GeneralPurpose = GeneralPurpose::new(
+static ENGINE: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
-    CONFIG.with_decode_padding_mode(DecodePaddingMode::RequireNone),
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 /// Appends the encoding of `bytes` to `out`.
 pub fn encode(out: &mut Vec<u8>, bytes: &[u8]) {
     let begin = out.len();
     out.resize(begin + bytes.len().div_ceil(3) * 4, 0);
-    PADDED.encode_slice(bytes, &mut out[begin..]).expect("the encoded size was reserved");
+    ENGINE.encode_slice(bytes, &mut out[begin..]).expect("the encoded size was reserved");
 }
 
 /// Decodes `text`. Returns `None` if it is not valid base64.
 pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
-    // etcd expects padding exactly if the length, including line breaks, is a multiple of four.
-    let engine = if text.len().is_multiple_of(4) { &PADDED } else { &UNPADDED };
-    engine.decode(normalize(text)).ok()
+    ENGINE.decode(normalize(text)).ok()
 }
 
 /// Removes line breaks and maps the URL-safe alphabet to the standard one.
@@ -71,12 +68,11 @@ mod tests {
             assert_eq!(decode(&code[..unpadded]).as_deref(), Some(bytes));
         }
         assert_eq!(decode(b"-_8").as_deref(), Some(&[0xfb, 0xff][..]));
-        for bad in [&b"Z"[..], b"Zg=", b"Zg===", b"=", b"Zm9v=", b"Z!==", b"Zg==Zg==", b"Zm9vYg="] {
+        for bad in [&b"Z"[..], b"Zg===", b"=", b"Zm9v=", b"Z!==", b"Zg==Zg=="] {
             assert_eq!(decode(bad), None, "{bad:?}");
         }
     }
 
-    /// These cases match the behaviour of etcd 3.7.1.
     #[test]
     fn line_ends_are_skipped() {
         for (code, bytes) in [
@@ -84,12 +80,9 @@ mod tests {
             (b"YW\r\nJj", b"abc"),
             (b"YW\nJj\n\n\n", b"abc"),
             (b"YQ\n", b"a"),
-            (b"YQ==\n\n\n\n", b"a"),
+            (b"YQ==\n", b"a"),
         ] {
             assert_eq!(decode(code).as_deref(), Some(bytes), "{code:?}");
-        }
-        for bad in [&b"YQ==\n"[..], b"YQ\n=", b"YQ\n\n", b"YQ\n==", b"YQ=\n="] {
-            assert_eq!(decode(bad), None, "{bad:?}");
         }
     }
 

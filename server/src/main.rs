@@ -19,6 +19,7 @@ use member::base::ETCD_VERSION;
 use member::base::config_error::ConfigError;
 use member::base::error::StartError;
 use member::base::log::{LogLevel, Logger};
+use member::base::safe_text::for_terminal;
 use member::config::{self, Invocation, Settings};
 use serde_json::json;
 use tools::{archive, ctl, doctor, generate, inspect, pod, snapshot};
@@ -100,7 +101,7 @@ fn print_and_exit(text: &str) -> ! {
 }
 
 fn fail(error: &ConfigError) -> ! {
-    let _ = writeln!(io::stderr(), "{}", error.to_string().trim_end());
+    let _ = writeln!(io::stderr(), "{}", for_terminal(error.to_string().trim_end()));
     std::process::exit(error.exit_code());
 }
 
@@ -113,7 +114,8 @@ fn run(settings: &Settings) -> i32 {
     let logger = match started {
         Ok(logger) => logger,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "cannot open the log: {error}; check --log-outputs");
+            let message = format!("cannot open the log: {error}; check --log-outputs");
+            let _ = writeln!(io::stderr(), "{}", for_terminal(&message));
             let _ = memory_limits::warning().map(|warning| writeln!(io::stderr(), "{warning}"));
             return 1;
         }

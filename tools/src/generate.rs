@@ -11,6 +11,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use member::config;
 
+use crate::common::terminal::report_error;
 use crate::{archive, ctl, doctor, inspect, pod, snapshot};
 
 /// Write shell completions and man pages
@@ -42,7 +43,7 @@ pub fn run_from(words: impl Iterator<Item = OsString>) -> ExitCode {
     match written {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
-            let _ = writeln!(io::stderr(), "Error: {message}");
+            report_error(message);
             ExitCode::FAILURE
         }
     }

@@ -52,7 +52,7 @@ pub(super) async fn dial(
     if !transport.uses_tls {
         return Ok(Box::new(socket));
     }
-    let connector = TlsConnector::from(security.tls_config(transport.protocol));
+    let connector = TlsConnector::from(security.tls_config(transport.protocol)?);
     let socket = BufReader::with_capacity(TLS_READ_SIZE_BYTES, socket);
     match within(deadline, connector.connect(server_name(endpoint)?, socket)).await {
         Ok(socket) => Ok(Box::new(socket)),
@@ -159,20 +159,10 @@ impl Transport {
         use AlertDescription as Alert;
         let detail = printable(&error.to_string());
         match error {
-            rustls::Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            ) => format!(
-                "the server's certificate is for another name ({detail}); connect by a name that \
-                 it lists, or pass --insecure-skip-tls-verify"
-            ),
-            rustls::Error::InvalidCertificate(
-                CertificateError::UnknownIssuer | CertificateError::BadSignature,
-            ) => "the server's certificate is not signed by a trusted CA; pass that CA's \
-                  certificate with --cacert"
-                .to_owned(),
-            rustls::Error::InvalidCertificate(_) => format!(
-                "the server's certificate is not valid ({detail}); replace it, or pass \
-                 --insecure-skip-tls-verify"
+            rustls::Error::InvalidCertificate(CertificateError::Other(refusal)) => format!(
+                "{}; pass the server's CA with --cacert and connect by a name that its certificate lists, or \
+                 pass --insecure-skip-tls-verify",
+                printable(&refusal.to_string())
             ),
             rustls::Error::AlertReceived(
                 alert @ (Alert::CertificateRequired

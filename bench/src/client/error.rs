@@ -1,6 +1,7 @@
 //! Why a call failed, and the escaping that makes a server's text safe for a terminal.
 
 use api::status::Code;
+pub use member::base::safe_text::escaped_controls as printable;
 use net::grpc::status::{OUT_OF_RANGE, UNAVAILABLE};
 
 /// Why a call failed.
@@ -86,19 +87,6 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 
 fn code_name(code: u32) -> String {
     Code::from_u32(code).map_or_else(|| format!("code {code}"), |code| code.name().to_owned())
-}
-
-/// Escapes the control characters of `text`, so that it cannot command a terminal.
-pub fn printable(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() {
-            escaped.extend(character.escape_default());
-        } else {
-            escaped.push(character);
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

@@ -42,11 +42,17 @@ async fn get(
     let transport = Transport::new(endpoint, security, None);
     let explain = |error| explain(&error, transport);
     let client = reqwest::Client::builder()
-        .tls_backend_preconfigured(rustls::ClientConfig::clone(&security.tls_config(None)))
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .timeout(timeout);
-    let scheme = if transport.uses_tls { "https" } else { "http" };
+    let (scheme, client) = match transport.uses_tls {
+        true => {
+            let config = rustls::ClientConfig::clone(&*security.tls_config(None)?);
+            ("https", client.tls_backend_preconfigured(config))
+        }
+        // Otherwise the library would need the system's CAs.
+        false => ("http", client.tls_certs_only([])),
+    };
     let url = format!("{scheme}://{}{path}", endpoint.authority());
     let mut response = client.build().map_err(explain)?.get(url).send().await.map_err(explain)?;
     let mut body = Vec::new();

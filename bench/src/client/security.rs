@@ -7,14 +7,11 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use member::tls::{KeyFiles, client_config};
+use rustls::ClientConfig;
 
 use super::endpoint::{Endpoint, Protocol};
 use super::error::printable;
@@ -80,68 +77,22 @@ impl SecurityFlags {
     }
 
     fn tls(&self) -> Result<Tls, BenchError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let algorithms = provider.signature_verification_algorithms;
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("the default provider supports the default versions");
-        let builder = if self.insecure_skip_tls_verify {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(algorithms)))
-        } else {
-            builder.with_root_certificates(self.roots()?)
-        };
-        let mut config = match (&self.cert, &self.key) {
-            (None, None) => builder.with_no_client_auth(),
-            (Some(cert), Some(key)) => {
-                let chain = certificates("--cert", cert)?;
-                let secret = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|error| unreadable("--key", key, "private key", &error))?;
-                builder.with_client_auth_cert(chain, secret).map_err(|error| {
-                    let (cert, key) = (cert.display(), key.display());
-                    usage(&format!("--cert {cert} and --key {key} are not a usable pair: {error}"))
-                })?
-            }
+        let own = match (self.cert.clone(), self.key.clone()) {
+            (Some(certificates), Some(key)) => Some(KeyFiles { certificates, key }),
+            (None, None) => None,
             _ => return Err(usage("--cert and --key must be given together")),
         };
-        // etcd's client does not resume sessions either.
-        config.resumption = rustls::client::Resumption::disabled();
-        let mut grpc = config.clone();
+        let other =
+            client_config(self.cacert.as_deref(), own.as_ref(), self.insecure_skip_tls_verify)
+                .map_err(|error| usage(&error.to_string()))?;
+        let mut grpc = ClientConfig::clone(&other);
         grpc.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Tls { grpc: Arc::new(grpc), other: Arc::new(config) })
-    }
-
-    fn roots(&self) -> Result<RootCertStore, BenchError> {
-        let mut roots = RootCertStore::empty();
-        let Some(path) = &self.cacert else {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            return Ok(roots);
-        };
-        for certificate in certificates("--cacert", path)? {
-            roots.add(certificate).map_err(|error| {
-                usage(&format!("--cacert {} holds an invalid certificate: {error}", path.display()))
-            })?;
-        }
-        Ok(roots)
+        Ok(Tls { grpc: Arc::new(grpc), other })
     }
 }
 
 fn usage(message: &str) -> BenchError {
     BenchError::Usage(printable(message))
-}
-
-fn certificates(flag: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, BenchError> {
-    CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) })
-        .map_err(|error| unreadable(flag, path, "certificate", &error))
-}
-
-fn unreadable(flag: &str, path: &Path, content: &str, error: &pem::Error) -> BenchError {
-    let path = path.display();
-    usage(&match error {
-        pem::Error::Io(error) => format!("cannot read {flag} {path}: {error}"),
-        _ => format!("{flag} {path} holds no {content} in PEM format"),
-    })
 }
 
 /// How to secure connections. The default has no user, and trusts the system's CAs for `https`.
@@ -210,49 +161,13 @@ impl Security {
     }
 
     /// The TLS configuration for `protocol`, or for HTTP/1.
-    pub(super) fn tls_config(&self, protocol: Option<Protocol>) -> Arc<ClientConfig> {
-        static SYSTEM: LazyLock<Tls> =
-            LazyLock::new(|| SecurityFlags::default().tls().expect("no flag names a file"));
-        let tls = self.tls.as_ref().unwrap_or_else(|| &SYSTEM);
-        if protocol == Some(Protocol::Grpc) { tls.grpc.clone() } else { tls.other.clone() }
-    }
-}
-
-/// Accepts any certificate, but still checks that the server holds its key.
-#[derive(Debug)]
-struct AnyServer(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
+    pub(super) fn tls_config(
         &self,
-        _certificate: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
+        protocol: Option<Protocol>,
+    ) -> Result<Arc<ClientConfig>, String> {
+        static SYSTEM: LazyLock<Result<Tls, String>> =
+            LazyLock::new(|| SecurityFlags::default().tls().map_err(|error| error.to_string()));
+        let tls = self.tls.as_ref().map_or_else(|| SYSTEM.as_ref(), Ok)?;
+        Ok(Arc::clone(if protocol == Some(Protocol::Grpc) { &tls.grpc } else { &tls.other }))
     }
 }

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use procfs::process::{MountInfo, Process};
+use member::base::machine::mounts::Mount;
+use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcessCGroup};
 
 use super::resources::shown;
@@ -235,7 +236,7 @@ impl Gauge {
 /// The directory of a process's cgroup with a controller, from its files `cgroup` and `mountinfo` in /proc.
 fn locate(
     own: &[ProcessCGroup],
-    mounts: &[MountInfo],
+    mounts: &[Mount],
     [name, ..]: Controller,
 ) -> Option<(Version, PathBuf)> {
     let (version, cgroup) = match own.iter().find(|it| it.controllers.iter().any(|it| it == name)) {
@@ -244,12 +245,12 @@ fn locate(
     };
     mounts.iter().find_map(|mount| {
         let is_wanted = match version {
-            Version::One => mount.fs_type == "cgroup" && mount.super_options.contains_key(name),
-            Version::Two => mount.fs_type == "cgroup2",
+            Version::One => mount.kind == "cgroup" && mount.has_option(name),
+            Version::Two => mount.kind == "cgroup2",
         };
         // A container may have mounted only its own part of the hierarchy.
         let below = Path::new(&cgroup.pathname).strip_prefix(&mount.root).ok()?;
-        is_wanted.then(|| (version, mount.mount_point.join(below)))
+        is_wanted.then(|| (version, mount.point.join(below)))
     })
 }
 
@@ -281,7 +282,7 @@ mod tests {
         let mounts = "37 36 0:33 / /c/cpu rw - cgroup cgroup rw,cpu\n\
                       40 36 0:36 /pod /c/memory rw shared:9 - cgroup cgroup rw,memory\n\
                       46 36 0:42 / /c/unified rw - cgroup2 cgroup2 rw";
-        let mounts: Vec<_> = mounts.lines().flat_map(MountInfo::from_line).collect();
+        let mounts = member::base::machine::mounts::parse(mounts);
         let find = |own: &str| {
             locate(&ProcessCGroups::from_read(own.as_bytes()).unwrap().0, &mounts, MEMORY)
         };

@@ -60,8 +60,7 @@ impl Disk {
             Path::new(&format!("/sys/dev/block/{major}:{minor}")).canonicalize().ok()
         };
         // Btrfs gives its files a device number that is no disk's.
-        let of_source =
-            || in_sys(std::fs::metadata(mount_of(directory)?.mount_source?).ok()?.rdev());
+        let of_source = || in_sys(std::fs::metadata(mount_of(directory)?.source).ok()?.rdev());
         let device = directory.metadata().ok().and_then(|metadata| in_sys(metadata.dev()));
         let mut disks = device.or_else(of_source).map_or_else(Vec::new, lowest_devices);
         disks.sort();

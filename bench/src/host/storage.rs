@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use procfs::process::MountInfo;
+use member::base::machine::mounts::Mount;
+use member::base::machine::process::Process;
 use serde::{Deserialize, Serialize};
 
-use super::{Disk, read};
+use super::Disk;
 
 /// Where a directory's data goes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,13 +43,13 @@ impl Storage {
         let names: Vec<String> = disks.iter().map(Disk::name).collect();
         let is_memory_disk = |name: &String| name.starts_with("zram") || name.starts_with("ram");
         let is_memory_mount =
-            |mount: &MountInfo| matches!(mount.fs_type.as_str(), "tmpfs" | "ramfs" | "devtmpfs");
+            |mount: &Mount| matches!(mount.kind.as_str(), "tmpfs" | "ramfs" | "devtmpfs");
         let attribute = |name: &str| disks.first()?.attribute(name);
         Storage {
             directory: directory.display().to_string(),
             in_memory: mount.as_ref().is_some_and(is_memory_mount)
                 || names.iter().any(is_memory_disk),
-            file_system: mount.as_ref().map(|mount| mount.fs_type.clone()),
+            file_system: mount.as_ref().map(|mount| mount.kind.clone()),
             mount_options: mount.as_ref().map(options_of),
             device: (!names.is_empty()).then(|| names.join(", ")),
             model: attribute("device/model"),
@@ -68,45 +69,24 @@ pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
 }
 
 /// This process's mounts.
-pub(crate) fn mounts() -> Vec<MountInfo> {
-    parse_mounts(&read("/proc/self/mountinfo").unwrap_or_default())
-}
-
-/// procfs would refuse the whole table for one path that is not UTF-8, and keeps the escapes in paths.
-fn parse_mounts(mountinfo: &str) -> Vec<MountInfo> {
-    let unescaped = |mount: MountInfo| MountInfo {
-        root: unescape(&mount.root),
-        mount_point: unescape(&mount.mount_point.to_string_lossy()).into(),
-        mount_source: mount.mount_source.as_deref().map(unescape),
-        ..mount
-    };
-    mountinfo.lines().flat_map(MountInfo::from_line).map(unescaped).collect()
+pub(crate) fn mounts() -> Vec<Mount> {
+    Process::local(None).mounts().unwrap_or_default()
 }
 
 /// The mount that holds `directory`.
-pub(super) fn mount_of(directory: &Path) -> Option<MountInfo> {
+pub(super) fn mount_of(directory: &Path) -> Option<Mount> {
     holder(mounts(), &directory.canonicalize().ok()?)
 }
 
-fn holder(mounts: Vec<MountInfo>, directory: &Path) -> Option<MountInfo> {
-    let holders = mounts.into_iter().filter(|mount| directory.starts_with(&mount.mount_point));
+fn holder(mounts: Vec<Mount>, directory: &Path) -> Option<Mount> {
+    let holders = mounts.into_iter().filter(|mount| directory.starts_with(&mount.point));
     // Of several mounts at one point, this takes the last, which hides the others.
-    holders.max_by_key(|mount| mount.mount_point.as_os_str().len())
+    holders.max_by_key(|mount| mount.point.as_os_str().len())
 }
 
 /// The options of a mount and of its file system, in alphabetical order.
-fn options_of(mount: &MountInfo) -> String {
-    let options = mount.mount_options.iter().chain(&mount.super_options);
-    let options = options.map(|(name, value)| match value {
-        Some(value) => format!("{name}={value}"),
-        None => name.clone(),
-    });
-    Vec::from_iter(BTreeSet::from_iter(options)).join(",")
-}
-
-fn unescape(path: &str) -> String {
-    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    escapes.iter().fold(path.to_owned(), |path, (from, to)| path.replace(from, to))
+fn options_of(mount: &Mount) -> String {
+    Vec::from_iter(BTreeSet::from_iter(mount.options.clone())).join(",")
 }
 
 #[cfg(test)]
@@ -118,10 +98,12 @@ mod tests {
         let mountinfo = "1 0 8:1 / / rw,noatime shared:1 - ext4 /dev/sda1 rw,discard\n\
                          2 1 8:2 / /my\\040data rw - xfs /dev/sda2 rw\n\
                          3 2 0:9 / /my\\040data rw - tmpfs none rw,size=8k";
-        let find = |directory| holder(parse_mounts(mountinfo), Path::new(directory)).unwrap();
-        assert_eq!(find("/my data/x").fs_type, "tmpfs");
+        let find = |directory| {
+            holder(member::base::machine::mounts::parse(mountinfo), Path::new(directory)).unwrap()
+        };
+        assert_eq!(find("/my data/x").kind, "tmpfs");
         let root = find("/my database");
-        assert_eq!(root.mount_source.as_deref(), Some("/dev/sda1"));
+        assert_eq!(root.source, Path::new("/dev/sda1"));
         assert_eq!(options_of(&root), "discard,noatime,rw");
     }
 }

@@ -86,7 +86,7 @@ fn mutual_tls(program: &Program) {
             (url.clone(), &untrusting, "--cacert"),
             (url.clone(), &anonymous, "pass a client certificate with --cert"),
             (url.clone(), &stranger, "a CA that the server trusts"),
-            (url.replace("127.0.0.1", "localhost"), &good, "another name"),
+            (url.replace("127.0.0.1", "localhost"), &good, "a name that its certificate lists"),
             (url.replace("https", "http"), &good, "use https://"),
         ] {
             let security = flags.load().unwrap();
@@ -208,11 +208,14 @@ fn unusable_flags_are_explained() {
     let good = ours.client_flags();
     let missing = Some(directory.path().join("missing"));
     for (flags, wanted) in [
-        (SecurityFlags { cacert: missing.clone(), ..good.clone() }, "cannot read --cacert"),
-        (SecurityFlags { key: missing, ..good.clone() }, "cannot read --key"),
-        (SecurityFlags { cert: good.key.clone(), ..good.clone() }, "holds no certificate"),
-        (SecurityFlags { key: good.cert.clone(), ..good.clone() }, "holds no private key"),
-        (SecurityFlags { key: foreign.client_flags().key, ..good.clone() }, "not a usable pair"),
+        (SecurityFlags { cacert: missing.clone(), ..good.clone() }, "missing cannot be used"),
+        (SecurityFlags { key: missing, ..good.clone() }, "missing cannot be used"),
+        (SecurityFlags { cert: good.key.clone(), ..good.clone() }, "contains no certificate"),
+        (SecurityFlags { key: good.cert.clone(), ..good.clone() }, "contains no private key"),
+        (
+            SecurityFlags { key: foreign.client_flags().key, ..good.clone() },
+            "does not match the key",
+        ),
         (SecurityFlags { key: None, ..good.clone() }, "must be given together"),
         (SecurityFlags { password: Some("p".into()), ..good.clone() }, "needs --user"),
     ] {

@@ -152,9 +152,9 @@ impl Logger {
     }
 
     fn enqueue(&self, entry: &Entry<'_>, lines_count: u64) {
-        let mut text = super::safe_text::escaped_json(
-            redact(&entry.render(SystemTime::now(), self.is_json)).into_owned(),
-        );
+        let mut text =
+            super::safe_text::for_terminal(&redact(&entry.render(SystemTime::now(), self.is_json)))
+                .into_owned();
         if entry.message != launch_script::REMOVED {
             text = launch_script::escape(text);
         }

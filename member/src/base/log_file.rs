@@ -1,4 +1,5 @@
-//! A log file that is rotated by size. Rotated files are named as etcd names them.
+//! A log file that is rotated by size. Rotated files are named as etcd names them, so that its users' log
+//! shippers find them. `file-rotate` cannot put the time before the extension.
 //!
 //! Invariants:
 //! - A line is never split between two files.
@@ -13,6 +14,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+
+const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
 /// When to rotate a log file, and which rotated files to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +68,7 @@ impl LogFile {
     /// Returns the path of a file rotated at `now`, such as `name-2026-12-22T17-00-00.000.log`.
     fn rotated_path(&self, now: SystemTime) -> PathBuf {
         let (stem, suffix) = self.name_parts();
-        let time = Timestamp::try_from(now).unwrap_or_default().strftime("%Y-%m-%dT%H-%M-%S%.3f");
+        let time = Timestamp::try_from(now).unwrap_or_default().strftime(TIME_FORMAT);
         self.path.with_file_name(format!("{stem}-{time}{suffix}"))
     }
 
@@ -86,7 +90,8 @@ impl LogFile {
             let name = entry.file_name().to_string_lossy().into_owned();
             let time =
                 name.strip_prefix(&format!("{stem}-")).and_then(|it| it.strip_suffix(&suffix));
-            if time.is_some_and(is_time) {
+            // The exact form protects unrelated files from deletion.
+            if time.is_some_and(|time| DateTime::strptime(TIME_FORMAT, time).is_ok()) {
                 backups.push((name, entry));
             }
         }
@@ -130,16 +135,6 @@ impl Write for LogFile {
 
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
-}
-
-/// Whether `text` has the form of a rotated file's timestamp. This protects unrelated files from
-/// deletion.
-fn is_time(text: &str) -> bool {
-    let form = "0000-00-00T00-00-00.000";
-    let is_fit = |(found, wanted): (char, char)| {
-        if wanted == '0' { found.is_ascii_digit() } else { found == wanted }
-    };
-    text.len() == form.len() && text.chars().zip(form.chars()).all(is_fit)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Writes keys, names and other text from outside so that a terminal shows them as text. Control
 //! characters, and those that reorder text, are escaped.
 
+use std::borrow::Cow;
 use std::fmt::{self, Write};
 
 use base64::Engine;
@@ -28,16 +29,16 @@ pub fn escaped_controls(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Escapes the control characters that JSON lets through, which does not change its value. Line feeds and
-/// tabs stay, since JSON has them only between values.
-pub fn escaped_json(json: String) -> String {
+/// Makes whole lines safe for a terminal, by escaping each control character but the line feed and the tab. The
+/// escapes are those of JSON, which therefore keeps its value.
+pub fn for_terminal(text: &str) -> Cow<'_, str> {
     let is_raw = |c: char| is_control(c) && !matches!(c, '\n' | '\t');
-    if !json.contains(is_raw) {
-        return json;
+    if !text.contains(is_raw) {
+        return text.into();
     }
     let escape =
         |c: char| if is_raw(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
-    json.chars().map(escape).collect()
+    text.chars().map(escape).collect()
 }
 
 /// Whether a character controls the terminal, separates lines or reverses the direction of text.
@@ -68,6 +69,10 @@ pub fn shell_word(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:=".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
+    }
+    if word.contains(is_control) {
+        // Only these quotes have escapes.
+        return format!("$'{}'", word.as_bytes().escape_ascii());
     }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
@@ -107,6 +112,7 @@ mod tests {
     fn a_path_stays_one_word_in_a_command() {
         assert_eq!(shell_word("/var/lib/a-1"), "/var/lib/a-1");
         assert_eq!(shell_word("/my disk/it's $x"), r"'/my disk/it'\''s $x'");
+        assert_eq!(shell_word("it's\x1b\n$x"), r"$'it\'s\x1b\n$x'");
     }
 
     #[test]
@@ -117,7 +123,7 @@ mod tests {
 
     #[test]
     fn json_keeps_its_value_without_a_control_character() {
-        let json = escaped_json(serde_json::to_string(HOSTILE).unwrap());
+        let json = for_terminal(&serde_json::to_string(HOSTILE).unwrap()).into_owned();
         assert!(!json.contains(is_control), "{json}");
         assert_eq!(serde_json::from_str::<String>(&json).unwrap(), HOSTILE);
     }

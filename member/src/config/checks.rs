@@ -155,7 +155,7 @@ pub(super) fn check_auto_compaction(
     let amount: i64 = count.or_else(|| duration::parse_ns(text)).ok_or_else(|| {
         ConfigError::Invalid(format!(
             "failed to parse --auto-compaction-retention: {text:?}; give a number, or a duration \
-             in hours, minutes or seconds, such as 168h for a week"
+             such as 30m or 7d"
         ))
     })?;
     if amount < 0 || (0 < amount && mode.is_empty()) {

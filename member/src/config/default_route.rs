@@ -1,5 +1,6 @@
 //! Finds the IPv4 address with which this machine uses its default route, by asking the kernel
-//! through rtnetlink. Nothing is sent to the network.
+//! through rtnetlink. Nothing is sent to the network. `procfs` does not show a route's preferred source
+//! address, which etcd advertises, and `nix` reads no routes.
 
 #![allow(clippy::host_endian_bytes, reason = "netlink uses the host's byte order")]
 

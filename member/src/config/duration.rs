@@ -1,4 +1,19 @@
-//! Parses durations in Go's syntax, such as `1h30m`, `100ms` or `1.5s`. Only `0` may omit the unit.
+//! Parses the durations of every command, such as `1h30m`, `1.5s`, `7d` or `2 weeks`. Only `0` may omit the unit.
+//!
+//! This is not left to `jiff`, which refuses forms that etcd accepts, such as `.5s` and `1.5h30m`.
+
+use std::time::Duration;
+
+const DAY_NS: u128 = 86_400_000_000_000;
+
+/// Parses a duration for a command's flag.
+///
+/// # Errors
+/// It is invalid, negative or too large.
+pub fn parse(text: &str) -> Result<Duration, &'static str> {
+    let ns = parse_ns(text).and_then(|ns| u64::try_from(ns).ok());
+    ns.map(Duration::from_nanos).ok_or("give a duration such as 500ms, 1h30m or 7d")
+}
 
 /// Parses a duration into microseconds. Returns `None` if it is invalid, negative or too large.
 pub fn parse_us(text: &str) -> Option<u64> {
@@ -20,7 +35,7 @@ pub fn parse_ns(text: &str) -> Option<i64> {
         let (number, tail) = rest.split_at(digits);
         let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
         let (unit, next) = tail.split_at(unit_end);
-        total_ns = total_ns.checked_add(scaled(number, unit_ns(unit)?)?)?;
+        total_ns = total_ns.checked_add(scaled(number, unit_ns(unit.trim())?)?)?;
         rest = next;
     }
     let total_ns = i128::try_from(total_ns).ok()?;
@@ -43,14 +58,19 @@ pub fn format_us(us: u64) -> String {
     }
 }
 
+/// `M` is no unit, because it could mean minutes or months.
 fn unit_ns(unit: &str) -> Option<u128> {
     Some(match unit {
-        "ns" => 1,
-        "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-        "ms" => 1_000_000,
-        "s" => 1_000_000_000,
-        "m" => 60 * 1_000_000_000,
-        "h" => 3600 * 1_000_000_000,
+        "ns" | "nsec" | "nanos" => 1,
+        "us" | "\u{b5}s" | "\u{3bc}s" | "usec" => 1_000,
+        "ms" | "msec" | "millis" => 1_000_000,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1_000_000_000,
+        "m" | "min" | "mins" | "minute" | "minutes" => DAY_NS / 24 / 60,
+        "h" | "hr" | "hrs" | "hour" | "hours" => DAY_NS / 24,
+        "d" | "day" | "days" => DAY_NS,
+        "w" | "wk" | "wks" | "week" | "weeks" => 7 * DAY_NS,
+        "month" | "months" => DAY_NS * 3_044 / 100,
+        "y" | "yr" | "yrs" | "year" | "years" => DAY_NS * 36_525 / 100,
         _ => return None,
     })
 }
@@ -95,6 +115,11 @@ mod tests {
             ("-0", Some(0)),
             ("+1.s", Some(1_000_000)),
             ("0.33333333333333333333333s", Some(333_333)),
+            ("1.5h30m", Some(7_200_000_000)),
+            ("1d", Some(86_400_000_000)),
+            ("1 week 2s", Some(604_802_000_000)),
+            ("5M", None),
+            ("1s2", None),
             ("2562048h", None),
             ("10", None),
             ("", None),

@@ -7,6 +7,7 @@ use corestone_client::Credentials;
 
 use super::Values;
 use crate::base::config_error::ConfigError;
+use crate::base::input::read_password;
 use crate::base::secrets::shown_path;
 use crate::remote::grpc_client::Endpoint;
 use crate::remote::source::SourceAddress;
@@ -33,7 +34,10 @@ pub struct Follow {
 }
 
 /// Returns the source, if the flags name one.
-pub(super) fn check(values: &Values) -> Result<Option<Follow>, ConfigError> {
+pub(super) fn check(
+    values: &Values,
+    warnings: &mut Vec<String>,
+) -> Result<Option<Follow>, ConfigError> {
     let invalid = |text: &str| Err(ConfigError::Invalid(text.to_owned()));
     let has = |flag: &str| !values.text(flag).is_empty();
     if !has("follow") {
@@ -42,8 +46,10 @@ pub(super) fn check(values: &Values) -> Result<Option<Follow>, ConfigError> {
             None => Ok(None),
         };
     }
-    let endpoints = values.text("follow").split(',').map(|url| url.trim().parse());
-    let Ok(endpoints) = endpoints.collect::<Result<Vec<Endpoint>, _>>() else {
+    // Without a colon, a slip such as `--follow=false` would name a host.
+    let endpoints =
+        values.text("follow").split(',').map(|url| url.parse().ok().filter(|_| url.contains(':')));
+    let Some(endpoints) = endpoints.collect::<Option<Vec<Endpoint>>>() else {
         return invalid("--follow must be client URLs separated by commas, such as https://a:2379");
     };
     check_hosts(endpoints.iter().map(Endpoint::host)).map_err(ConfigError::Invalid)?;
@@ -64,6 +70,12 @@ pub(super) fn check(values: &Values) -> Result<Option<Follow>, ConfigError> {
         password: values.text("follow-password").to_owned(),
     });
     let (ca_file, password_file) = (path("follow-cacert"), path("follow-password-file"));
+    // A pipe can be read only once, and that must be when the password is needed.
+    if let Some(Ok((_, Some(warning)))) =
+        password_file.as_deref().filter(|path| path.is_file()).map(read_password)
+    {
+        warnings.push(format!("the password in --follow-password-file {warning}"));
+    }
     Ok(Some(Follow { endpoints, ca_file, key_files, credentials, password_file }))
 }
 
@@ -72,11 +84,10 @@ impl Follow {
     pub(crate) fn load(&self) -> Result<SourceAddress, ConfigError> {
         let mut credentials = self.credentials.clone();
         if let (Some(credentials), Some(path)) = (&mut credentials, &self.password_file) {
-            let text = crate::base::text_file::read(path.as_ref()).map_err(|error| {
+            (credentials.password, _) = read_password(path).map_err(|error| {
                 let path = shown_path(path);
                 ConfigError::Invalid(format!("cannot read --follow-password-file {path}: {error}"))
             })?;
-            credentials.password = text.trim_end_matches(['\r', '\n']).to_owned();
         }
         let load = || client_config(self.ca_file.as_deref(), self.key_files.as_ref(), false);
         let (endpoints, tls) = (self.endpoints.clone(), self.uses_tls().then(load).transpose()?);

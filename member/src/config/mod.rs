@@ -323,7 +323,7 @@ impl Settings {
             are_peer_urls_named: advertised::are_peer_urls_named(&values),
             initial_cluster: values.text("initial-cluster").to_owned(),
             discovery,
-            follow: follow::check(&values)?,
+            follow: follow::check(&values, &mut warnings)?,
             cluster_state: check_cluster_state(&values)?,
             cluster_token: values.text("initial-cluster-token").to_owned(),
             is_strict_reconfig: switch("strict-reconfig-check")?,

@@ -1,4 +1,5 @@
-//! Parses integers as etcd does: with Go's syntax in flags, and with YAML 1.1's in a file.
+//! Parses integers as etcd does: with Go's syntax in flags, and with YAML 1.1's in a file. No library reads
+//! both `01750` and `1_000` as Go does.
 
 /// Parses a Go integer literal with an optional sign: `1_000`, `0x3e8`, `0o1750`, `01750` or
 /// `0b1`. Digits after a leading zero are decimal only if they cannot be octal, as in `09`.

@@ -167,8 +167,8 @@ fn keepalive_flags_set_the_http2_limits() {
 #[test]
 fn a_refused_value_or_flag_gets_an_example() {
     assert!(refusal(&["--election-timeout=1s"]).contains("as in --election-timeout=1000"));
-    assert!(refusal(&["--grpc-keepalive-interval=1d"]).contains("such as 500ms"));
-    assert!(refusal(&["--auto-compaction-retention=7d"]).contains("168h for a week"));
+    assert!(refusal(&["--grpc-keepalive-interval=1x"]).contains("such as 500ms"));
+    assert!(refusal(&["--auto-compaction-retention=7M"]).contains("30m or 7d"));
     assert!(refusal(&["--console"]).contains("did you mean '--enable-console'?"));
 }
 

@@ -1,6 +1,8 @@
 //! Parses and prints sizes with units. As in Kubernetes, `G` and `GB` are powers of 1000, and `Gi`
 //! and `GiB` are powers of 1024.
 
+use bytesize::ByteSize;
+
 use super::number;
 use super::values::Values;
 
@@ -26,17 +28,9 @@ pub fn parse_size(text: &str) -> Result<i64, String> {
 }
 
 fn with_unit(text: &str) -> Option<i128> {
-    let (amount, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit() && it != '.')?);
-    let unit = unit.strip_prefix(' ').unwrap_or(unit).to_ascii_uppercase();
-    let prefix = unit.strip_suffix('B').unwrap_or(&unit);
-    let (base, prefix) = prefix.strip_suffix('I').map_or((1000_i128, prefix), |it| (1024, it));
-    let power = PREFIXES.iter().position(|it| *it == prefix).filter(|it| 0 < *it || unit == "B")?;
-    let (whole, fraction) = amount.split_once('.').unwrap_or((amount, ""));
-    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let divisor = 10_i128.checked_pow(fraction.len().try_into().ok()?)?;
-    let bytes = digits.checked_mul(base.pow(power as u32))? / divisor;
+    let bytes = text.parse::<ByteSize>().ok().filter(|_| text.ends_with(char::is_alphabetic))?.0;
     // Most flags give 0 a special meaning, which rounding must not select.
-    (0 < bytes || digits == 0).then_some(bytes)
+    (0 < bytes || !text.contains(|digit| matches!(digit, '1'..='9'))).then_some(bytes.into())
 }
 
 /// Prints a size in the largest unit that divides it, and in bytes.
@@ -82,12 +76,12 @@ mod tests {
 
     #[test]
     fn anything_else_is_refused() {
-        let long = "9".repeat(38) + "PiB";
-        for text in ["", "GiB", "1.5", "8 ", "8iB", "8GG", "1.2.3G", "-1GiB", "0.1B", "8é", &long]
-        {
+        for text in ["", "GiB", "1.5", "8 ", "8iB", "8GG", "1.2.3G", "-1GiB", "0.1B", "8é"] {
             assert!(parse_size(text).unwrap_err().contains("such as"), "{text}");
         }
-        assert!(parse_size("8192PiB").unwrap_err().contains("below"));
+        for text in ["8192PiB", &("9".repeat(38) + "PiB")] {
+            assert!(parse_size(text).unwrap_err().contains("below"), "{text}");
+        }
     }
 
     #[test]

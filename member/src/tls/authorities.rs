@@ -83,15 +83,11 @@ const ANNOUNCED_LISTS_MAX: usize = 64;
 const ANNOUNCED_BYTES_MAX: usize = 32 << 10;
 
 impl Bundle {
-    /// Leaves out malformed certificates, so that one does not disable the others.
-    fn parse(certificates: &[impl AsRef<[u8]>]) -> Bundle {
-        let parsed =
-            certificates.iter().map(|der| Certificate::parse(der.as_ref(), Origin::Trusted));
-        Bundle(parsed.flatten().collect())
-    }
-
+    /// Leaves out malformed certificates, because the operator of a member cannot be asked to repair the system's.
     fn of_system() -> Result<Bundle, ConfigError> {
-        let bundle = Bundle::parse(&rustls_native_certs::load_native_certs().certs);
+        let all = rustls_native_certs::load_native_certs().certs;
+        let bundle =
+            Bundle(all.iter().filter_map(|der| Certificate::parse(der, Origin::Trusted)).collect());
         if bundle.0.is_empty() {
             let store = Path::new("the system's certificate store");
             return Err(unusable(store, "it is empty; set a CA file"));
@@ -106,7 +102,23 @@ impl Reloadable for Bundle {
 
     fn read(paths: &[PathBuf]) -> Result<Bundle, ConfigError> {
         let [path] = paths else { unreachable!("a bundle is one file") };
-        let bundle = Bundle::parse(&read_file(path, pem::certificates)?);
+        let parse = |(der, number): (&Vec<u8>, usize)| {
+            Certificate::parse(der, Origin::Trusted).ok_or_else(|| {
+                let remedy = "remove it, or write it again with `openssl x509`";
+                unusable(
+                    path,
+                    &format!(
+                        "its certificate {number} is malformed or has trust settings; {remedy}"
+                    ),
+                )
+            })
+        };
+        let parsed = read_file(path, pem::certificates)?
+            .iter()
+            .zip(1..)
+            .map(parse)
+            .collect::<Result<_, _>>();
+        let bundle = Bundle(parsed?);
         let now_s = Timestamp::now().as_second();
         if !bundle.0.iter().any(|it| (it.not_before_s..=it.not_after_s).contains(&now_s)) {
             return Err(unusable(path, "it contains no certificate that is currently valid"));
@@ -127,6 +139,16 @@ mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn a_malformed_certificate_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let good = CertificateParams::default().self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let malformed = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+        std::fs::write(file.path(), good.pem() + malformed).unwrap();
+        let error = Authorities::load(Some(file.path()), &ReloadLog::default()).unwrap_err();
+        assert!(error.to_string().contains("certificate 2 is malformed"), "{error}");
+    }
 
     #[test]
     fn the_announced_names_follow_the_file_up_to_a_bound() {

@@ -55,6 +55,7 @@ pub use watched::ReloadLog;
 use watched::Watched;
 
 use crate::base::config_error::ConfigError;
+use crate::base::input::read_key_file;
 use crate::base::secrets::shown_path;
 
 /// The TLS flags for either client or peer connections.
@@ -241,6 +242,6 @@ fn read_file<T>(
     path: &Path,
     parse: fn(&[u8]) -> Result<T, &'static str>,
 ) -> Result<T, ConfigError> {
-    let bytes = std::fs::read(path).map_err(|error| unusable(path, &error.to_string()))?;
+    let bytes = read_key_file(path).map_err(|error| unusable(path, &error.to_string()))?;
     parse(&bytes).map_err(|reason| unusable(path, reason))
 }

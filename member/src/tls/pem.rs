@@ -1,11 +1,13 @@
 //! Splits PEM files into sections and finds the certificates and keys in them.
 //!
 //! As in Go, a private key's format is recognized by its content, whatever its label says, and
-//! text between the sections is ignored.
+//! text between the sections is ignored. This is not left to `rustls-pki-types`, which skips an indented
+//! section or an unknown label in silence, and cannot report that a key is encrypted.
 //!
 //! Invariants:
 //! - An error never quotes the file, which may hold a private key.
 //! - A file that ends within a section is refused, because it may still be being written.
+//! - A section is read or refused, unless a `#` before its first line disables it.
 //!
 //! Source: RFC 7468.
 
@@ -29,10 +31,24 @@ pub struct Section {
 /// A section is malformed.
 pub fn sections(file: &[u8]) -> Result<Vec<Section>, &'static str> {
     const MALFORMED: &str = "it is not valid PEM";
-    let text = String::from_utf8_lossy(file);
-    let mut lines = text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim_end);
-    let mut found = Vec::new();
-    while let Some(label) = lines.find_map(|line| line.strip_prefix("-----BEGIN ")) {
+    // PEM is ASCII. Without the other bytes, a bundle's parts may have been saved in different encodings.
+    let text: String =
+        file.iter().filter(|it| (1..0x80).contains(*it)).map(|it| char::from(*it)).collect();
+    let mut lines = text.split(['\r', '\n']).map(str::trim);
+    let (mut found, mut is_disabled) = (Vec::new(), false);
+    while let Some(line) = lines.next() {
+        let Some(label) = line.strip_prefix("-----BEGIN ") else {
+            // A word processor may have replaced the dashes or the space.
+            let is_end = line.contains("-----END") || line.contains("END CERTIFICATE");
+            let is_comment = line.starts_with('#');
+            if is_end && !is_comment && !is_disabled {
+                return Err(
+                    "it is not valid PEM: an END line follows no line that starts with -----BEGIN",
+                );
+            }
+            is_disabled = !is_end && (is_disabled || is_comment && line.contains("-----BEGIN "));
+            continue;
+        };
         let label = label.strip_suffix("-----").ok_or(MALFORMED)?;
         let end = format!("-----END {label}-----");
         let (mut base64, mut is_encrypted) = (String::new(), label.starts_with("ENCRYPTED "));
@@ -54,8 +70,12 @@ pub fn sections(file: &[u8]) -> Result<Vec<Section>, &'static str> {
 /// # Errors
 /// The file is malformed or has no certificate.
 pub fn certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
-    let is_certificate = |it: &Section| ["CERTIFICATE", "X509 CERTIFICATE"].contains(&&*it.label);
-    let found = sections(file)?.into_iter().filter(is_certificate).map(|section| section.der);
+    let sections = sections(file)?;
+    if sections.iter().any(|section| section.label.starts_with("PKCS") || section.label == "CMS") {
+        return Err("it contains a PKCS#7 bundle; convert that with `openssl pkcs7 -print_certs`");
+    }
+    let found =
+        sections.into_iter().filter(|it| it.label.ends_with("CERTIFICATE")).map(|it| it.der);
     Some(found.collect::<Vec<_>>()).filter(|it| !it.is_empty()).ok_or("it contains no certificate")
 }
 
@@ -84,6 +104,30 @@ mod tests {
         let found = sections(file.as_bytes()).unwrap();
         let found: Vec<_> = found.iter().map(|it| (&*it.label, &*it.der)).collect();
         assert_eq!(found, [("A", &[1, 2, 3][..]), ("C", &[4])]);
+    }
+
+    #[test]
+    fn an_appended_certificate_is_read_or_refused() {
+        let plain = "-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n";
+        let after_plain = |form: &[u8]| certificates(&[plain.as_bytes(), form].concat());
+        let marked = format!("\u{feff}{plain}");
+        for form in [
+            marked.clone().into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            format!("  {}", plain.replace('\n', "\r\n  ")).into_bytes(),
+            plain.replace("CERTIFICATE", "TRUSTED CERTIFICATE").into_bytes(),
+        ] {
+            assert_eq!(after_plain(&form).unwrap(), [[1, 2, 3]; 2], "{form:?}");
+        }
+        for (form, reason) in [
+            (format!("ca: {plain}"), "an END line"),
+            (plain.replace(' ', "\u{a0}"), "an END line"),
+            (plain.replace("-----", "\u{2014}\u{2013}"), "an END line"),
+            (plain.replace('\n', "\\n").replacen('-', "\"-", 1), "an END line"),
+            (plain.replace("CERTIFICATE", "PKCS7"), "PKCS#7"),
+        ] {
+            assert!(after_plain(form.as_bytes()).unwrap_err().contains(reason), "{form}");
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use super::begin_family;
+
 /// What a checkup has measured.
 #[derive(Clone, Debug, Default)]
 pub struct Readings {
@@ -77,7 +79,7 @@ impl Readings {
                 self.clock_offsets_s.iter().map(|(id, offset_s)| of_peer(id, *offset_s)).collect(),
             ),
         ] {
-            let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n");
+            begin_family(&mut text, name, "gauge", help);
             for (labels, value) in samples {
                 let _ = writeln!(text, "{name}{{{labels}}} {value}");
             }

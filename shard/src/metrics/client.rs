@@ -7,6 +7,7 @@
 
 use std::fmt::Write;
 
+use super::begin_family;
 use crate::metrics::counters::Counters;
 
 /// Values of the `type` label, indexed by whether the call is unary.
@@ -28,7 +29,7 @@ pub(crate) fn count(counters: &Counters, start: usize, is_unary: bool, minor: Op
 pub(crate) fn render(text: &mut String, tables: &[&[u64]]) {
     let name = "etcd_server_client_requests_total";
     let help = "RPCs started, by the etcd API version that the client reports.";
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
+    begin_family(text, name, "counter", help);
     for at in 0..COUNTERS {
         let value = tables.iter().map(|counters| counters[at]).sum::<u64>();
         // Most versions never occur, so zero counts are omitted.

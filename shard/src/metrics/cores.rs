@@ -4,6 +4,7 @@
 use std::fmt::Write;
 
 use super::BUSY_AT;
+use super::begin_family;
 use super::counters::Counters;
 use crate::ids::CoreId;
 
@@ -12,7 +13,8 @@ pub fn render<'a>(cores: impl IntoIterator<Item = (CoreId, &'a Counters)>) -> St
     let name = "corestone_core_busy_seconds_total";
     let help = "The time in which each core was not waiting for work, including its system calls. A \
                 rate near 1 means that the core is full.";
-    let mut text = format!("# HELP {name} {help}\n# TYPE {name} counter\n");
+    let mut text = String::new();
+    begin_family(&mut text, name, "counter", help);
     for (CoreId(core), counters) in cores {
         let _ = writeln!(text, "{name}{{core=\"{core}\"}} {}", counters.get(BUSY_AT) as f64 / 1e6);
     }

@@ -6,10 +6,9 @@
 //!   the histograms are in the order of the table.
 //! - Durations are recorded in microseconds, whatever unit they are rendered in.
 
-use std::fmt::Write;
-
 use engine::command::Operation;
 
+use super::begin_family;
 use super::counters::Counters;
 use super::histogram::{self, Unit, exponential_bounds};
 
@@ -153,7 +152,7 @@ impl Series {
 /// labels appears with its first value.
 pub(super) fn render(text: &mut String, tables: &[&[u64]]) {
     for (histogram, Family { name, help, unit, first_bound, bounds }) in FAMILIES {
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
+        begin_family(text, name, "histogram", help);
         for slot in 0..histogram.series_count() {
             let start = STARTS[*histogram as usize] + slot * (bounds + 2);
             let counter = |offset| tables.iter().map(|table| table[start + offset]).sum::<u64>();

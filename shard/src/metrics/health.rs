@@ -9,6 +9,7 @@ use std::fmt::Write;
 
 use api::AlarmType;
 
+use super::begin_family;
 use super::counters::Counters;
 
 /// The endpoint and the name of each check.
@@ -67,7 +68,7 @@ pub(super) fn render(text: &mut String, tables: &[&[u64]]) {
     };
     let name = "etcd_server_healthchecks_total";
     let help = "Checks run for /livez and /readyz, by result.";
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
+    begin_family(text, name, "counter", help);
     for (slot, (endpoint, check)) in CHECKS.iter().enumerate() {
         for (offset, status) in ["error", "success"].iter().enumerate() {
             let labels = format!("name=\"{check}\",status=\"{status}\",type=\"{endpoint}\"");
@@ -76,7 +77,7 @@ pub(super) fn render(text: &mut String, tables: &[&[u64]]) {
     }
     let name = "etcd_server_healthcheck";
     let help = "1 if a check passed when it last ran, otherwise 0. Absent until it has run.";
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n");
+    begin_family(text, name, "gauge", help);
     for (slot, (endpoint, check)) in CHECKS.iter().enumerate() {
         if let Some(last) = values(slot, LAST_RESULT_AT).max().filter(|last| *last != 0) {
             let _ = writeln!(text, "{name}{{name=\"{check}\",type=\"{endpoint}\"}} {}", last & 1);
@@ -84,7 +85,7 @@ pub(super) fn render(text: &mut String, tables: &[&[u64]]) {
     }
     let name = "etcd_debugging_server_alarms";
     let help = "1 for each active alarm, with the ID of the member that raised it.";
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n");
+    begin_family(text, name, "gauge", help);
     let (count, slots) = (tables[0][ALARMS_AT] as usize, &tables[0][ALARMS_AT + 1..]);
     let mut alarms: Vec<_> = slots.chunks_exact(2).take(count).collect();
     // A copy that was taken during an update may hold an alarm twice.

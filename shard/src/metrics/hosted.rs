@@ -11,6 +11,7 @@ use std::fmt::Write;
 
 use api::AlarmType;
 
+use super::begin_family;
 use super::counters::Counters;
 use super::{Metrics, SCALARS, Scalar};
 use crate::config::HostedShard;
@@ -134,26 +135,28 @@ pub fn render(groups: &[GroupMetrics]) -> String {
     };
     let groups: Vec<_> = groups.into_iter().map(|group| (labels_of(group), group)).collect();
     let mut text = String::new();
-    let begin = |text: &mut String, name: &str, kind: &str, help: &str| {
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    };
     let name = "corestone_hosted_groups";
-    begin(&mut text, name, "gauge", "The hosted groups that run on this member.");
+    begin_family(&mut text, name, "gauge", "The hosted groups that run on this member.");
     let _ = writeln!(text, "{name} {}", groups.len());
     let name = "corestone_hosted_groups_quiescent";
-    begin(&mut text, name, "gauge", "Those of them that are idle, and so send no heartbeats.");
+    begin_family(
+        &mut text,
+        name,
+        "gauge",
+        "Those of them that are idle, and so send no heartbeats.",
+    );
     let quiescent: u64 = groups.iter().map(|(_, group)| group.counters.get(IS_QUIESCENT_AT)).sum();
     let _ = writeln!(text, "{name} {quiescent}");
     for (scalar, kind, name, help) in FAMILIES {
         let name = format!("corestone_keyspace_{name}");
-        begin(&mut text, &name, kind, help);
+        begin_family(&mut text, &name, kind, help);
         for (labels, group) in &groups {
             // Signed, so that a disabled quota is shown as -1.
             let _ = writeln!(text, "{name}{{{labels}}} {}", group.value(*scalar) as i64);
         }
     }
     let name = "corestone_keyspace_alarm";
-    begin(&mut text, name, "gauge", "1 for each active alarm. Absent while there is none.");
+    begin_family(&mut text, name, "gauge", "1 for each active alarm. Absent while there is none.");
     for (labels, group) in &groups {
         for (at, (_, alarm)) in (ALARMS_AT..).zip(ALARMS) {
             if group.counters.get(at) != 0 {

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use super::begin_family;
 use crate::metrics::counters::Counters;
 use crate::metrics::histogram::{self, Unit};
 
@@ -160,14 +161,14 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
         ("grpc_server_msg_sent_total", "Response messages sent."),
     ];
     for (offset, (name, help)) in families.iter().enumerate() {
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n");
+        begin_family(text, name, "counter", help);
         for (slot, method) in methods.iter().enumerate() {
             let _ = writeln!(text, "{name}{{{}}} {}", method.text(), counter(slot, offset));
         }
     }
     // Codes that never occurred are rendered as zero, because `rate()` needs a first sample.
     let name = "grpc_server_handled_total";
-    let _ = write!(text, "# HELP {name} RPCs completed, by status code.\n# TYPE {name} counter\n");
+    begin_family(text, name, "counter", "RPCs completed, by status code.");
     for (slot, method) in methods.iter().enumerate() {
         let labels = method.text();
         for (code, code_name) in CODE_NAMES.iter().enumerate() {
@@ -177,7 +178,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     }
     let name = "grpc_server_handling_seconds";
     let help = "The duration of RPCs, except Lock and Campaign, which wait for other clients.";
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
+    begin_family(text, name, "histogram", help);
     for (slot, method) in methods.iter().enumerate() {
         // etcd's alert for slow RPCs would take a contended lock for a slow member.
         if matches!(method.method, "Lock" | "Campaign") {
@@ -188,7 +189,7 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     }
     let name = "etcd_server_request_duration_seconds";
     let help = "The duration of key-value requests, lease grants and lease revocations.";
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
+    begin_family(text, name, "histogram", help);
     let mut slots_by_type = BTreeMap::<_, Vec<_>>::new();
     for (slot, method) in methods.iter().enumerate() {
         if let Some(request_type) = method.request_type() {

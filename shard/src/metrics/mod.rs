@@ -2,7 +2,8 @@
 //! text of `/metrics`.
 //!
 //! Each metric is defined once, as a row of a table in this folder's source files. docs/reference/metrics.md
-//! is generated from those tables.
+//! is generated from those tables. The text is not left to `prometheus-client`, whose OpenMetrics format would rename
+//! those of etcd's counters that do not end in `_total`.
 //!
 //! Invariants:
 //! - Values are plain integers that only their own thread writes.
@@ -586,7 +587,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         };
         let family = family_of(name);
         if slot == 0 || family_of(SCALARS[slot - 1].1) != family {
-            let _ = write!(text, "# HELP {family} {help}\n# TYPE {family} {type_name}\n");
+            begin_family(&mut text, family, type_name, help);
         }
         // Signed, so that a disabled quota is shown as -1.
         let _ = match kind {
@@ -623,9 +624,14 @@ fn render_identity(text: &mut String, identity: &Identity<'_>) {
             "the etcd version whose API is served, without its patch level",
         ),
     ] {
-        let _ = writeln!(text, "# HELP {name} Always 1. The label is {meaning}.");
-        let _ = writeln!(text, "# TYPE {name} gauge\n{name}{{{label}=\"{value}\"}} 1");
+        begin_family(text, name, "gauge", &format!("Always 1. The label is {meaning}."));
+        let _ = writeln!(text, "{name}{{{label}=\"{value}\"}} 1");
     }
+}
+
+/// Appends the lines that precede a metric's samples in the Prometheus text format.
+pub fn begin_family(text: &mut String, name: &str, kind: &str, help: &str) {
+    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
 }
 
 /// A metric's name without its labels.

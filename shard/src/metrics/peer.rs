@@ -8,6 +8,7 @@
 
 use std::fmt::Write;
 
+use super::begin_family;
 use crate::metrics::counters::Counters;
 use crate::metrics::histogram::{self, Unit};
 
@@ -267,16 +268,13 @@ pub(crate) fn render(text: &mut String, counters: &[u64], own_id: u64) {
     assert!(counters.len() == COUNTERS);
     let slots: Vec<_> = counters.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();
     let name = "etcd_network_known_peers";
-    let _ = write!(
-        text,
-        "# HELP {name} 1 for each other member of the cluster.\n# TYPE {name} gauge\n"
-    );
+    begin_family(text, name, "gauge", "1 for each other member of the cluster.");
     for slot in &slots {
         let _ = writeln!(text, "{name}{{Local=\"{own_id:x}\",Remote=\"{:x}\"}} 1", slot[0]);
     }
     for (n, (kind, label, name, help)) in FAMILIES.iter().enumerate() {
         let name = format!("etcd_network_{name}");
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+        begin_family(text, &name, kind, help);
         for slot in &slots {
             let (member, value) = (slot[0], slot[1 + n]);
             let _ = writeln!(text, "{name}{} {value}", label.render(own_id, member));
@@ -290,7 +288,7 @@ pub(crate) fn render(text: &mut String, counters: &[u64], own_id: u64) {
 fn render_histogram(text: &mut String, histogram: usize, slots: &[&[u64]], own_id: u64) {
     let Buckets { label, name, help, start_us, count } = &HISTOGRAMS[histogram];
     let name = format!("etcd_network_{name}");
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
+    begin_family(text, &name, "histogram", help);
     for slot in slots {
         let counters = &slot[histogram_start(histogram)..];
         let labels = label.render(own_id, slot[0]);

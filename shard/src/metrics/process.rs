@@ -6,6 +6,8 @@
 
 use std::fmt::Write;
 
+use super::begin_family;
+
 /// The resources that the process uses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProcessUsage {
@@ -82,7 +84,8 @@ impl ProcessUsage {
                 self.start_time_s,
             ),
         ] {
-            let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
+            begin_family(&mut text, name, kind, help);
+            let _ = writeln!(text, "{name} {value}");
         }
         text
     }
@@ -92,5 +95,7 @@ impl ProcessUsage {
 pub fn render_audit_drops(dropped: u64) -> String {
     let name = "corestone_audit_lines_dropped_total";
     let help = "Audit log lines that were dropped because the queue was full or a write failed.";
-    format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {dropped}\n")
+    let mut text = String::new();
+    begin_family(&mut text, name, "counter", help);
+    text + &format!("{name} {dropped}\n")
 }

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use api::policy::Limit;
 
+use super::begin_family;
 use super::counters::Counters;
 
 /// Why a keyspace's policy forbids a call.
@@ -62,7 +63,8 @@ pub(super) fn render<'a>(groups: impl Iterator<Item = (&'a str, &'a Refusals)>) 
     let name = "corestone_keyspace_refused_total";
     let help = "Calls beyond a limit of any keyspace or of one of its users. In the mode warn, they \
                 were served. Absent while there are none.";
-    let mut text = format!("# HELP {name} {help}\n# TYPE {name} counter\n");
+    let mut text = String::new();
+    begin_family(&mut text, name, "counter", help);
     for (labels, refusals) in groups {
         for cause in Limit::ALL.map(Cause::Limit).into_iter().chain([Cause::ReadOnly]) {
             for (mode, count) in refusals.by_mode(cause).into_iter().filter(|it| 0 < it.1) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use net::etcd::proto::corestonepb::group_summary::State;
 
+use super::begin_family;
 use super::counters::Counters;
 use super::refusals::{self, Refusals};
 use crate::ids::CoreId;
@@ -37,7 +38,8 @@ pub fn render(gauges: &[StateGauge]) -> String {
     let name = "corestone_keyspace_state";
     let help = "1 for the state of each group, including the default and the fixed keyspaces: running, \
                 catching_up, no_quorum, alarmed or failed.";
-    let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
+    let mut text = String::new();
+    begin_family(&mut text, name, "gauge", help);
     for StateGauge { labels, state, .. } in gauges {
         let state = State::try_from(state.get(0) as i32).expect("only states are stored");
         let state = state.as_str_name().to_ascii_lowercase();
@@ -45,7 +47,7 @@ pub fn render(gauges: &[StateGauge]) -> String {
     }
     let (name, help) =
         ("corestone_keyspace_core", "1 for the core that runs each group on this member.");
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} gauge\n");
+    begin_family(&mut text, name, "gauge", help);
     for StateGauge { labels, core, .. } in gauges {
         let _ = writeln!(text, "{name}{{core=\"{}\",{labels}}} 1", core.0);
     }

@@ -131,8 +131,8 @@ fn the_examples_with_curl_print_what_the_page_shows() {
     let refusal = output_of(&examples[1].replace("/v3/coordination/", "/v3/kv/"));
     assert!(refusal.contains("works only at /v3/coordination/txn"), "{refusal}");
     for (field, error) in [
-        (r#""ttl": 10"#, r#"write it as \"TTL\""#),
-        (r#""seconds": 10"#, "the field is TTL"),
+        (r#""ttl": 10"#, "this field is unknown"),
+        (r#""TTL": null"#, "the field is TTL"),
         (r#""TTL": -1"#, "needs at least 1 second"),
     ] {
         let refusal = output_of(&examples[5].replace(r#""TTL": 10"#, field));

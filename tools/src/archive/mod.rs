@@ -37,7 +37,7 @@ mod time;
 mod whole;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -45,6 +45,8 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use error::ArchiveError;
 use store::{Scratch, Store};
 use survey::Depth;
+
+use crate::common::terminal::{self, Terminal, report_error};
 
 /// Keep a continuous backup of a cluster, and restore any moment from it.
 #[derive(Debug, Parser)]
@@ -103,8 +105,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     match BackupArguments::try_parse_from(words).map(execute) {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => {
-            let text = error.to_string();
-            let _ = writeln!(io::stderr(), "Error: {}", member::base::secrets::redact(&text));
+            report_error(error);
             ExitCode::FAILURE
         }
         Err(usage) => {
@@ -123,7 +124,7 @@ fn execute(arguments: BackupArguments) -> Result<ExitCode, ArchiveError> {
         BackupCommand::Restore(arguments) => {
             let line = restore::restore(&arguments, &scratch, &runtime)
                 .map_err(|error| ArchiveError::Refused(error.with_remedy()))?;
-            let _ = writeln!(io::stdout(), "{line}");
+            terminal::show(line);
             Ok(ExitCode::SUCCESS)
         }
         BackupCommand::List(arguments) => runtime.block_on(show(&arguments, Depth::Names)),
@@ -140,8 +141,8 @@ async fn show(arguments: &SurveyArguments, depth: Depth<'_>) -> Result<ExitCode,
     let store = Store::open(&arguments.from)?;
     let survey =
         survey::survey(&store, arguments.keyspace.as_ref(), arguments.timeline, depth).await?;
-    let _ = report::print(&survey, arguments.write_out, &mut io::stdout());
-    let _ = report::warn(&survey, &mut io::stderr());
+    let _ = report::print(&survey, arguments.write_out, &mut Terminal(io::stdout()));
+    let _ = report::warn(&survey, &mut Terminal(io::stderr()));
     let is_intact = survey.timelines().all(|timeline| timeline.defects.is_empty());
     Ok(ExitCode::from(u8::from(!is_intact)))
 }

@@ -33,6 +33,7 @@ use crate::common::keyspace_variable;
 use crate::common::label::{Label, LabelledFile};
 use crate::common::saved_settings::SavedSettings;
 use crate::common::shards::{Manifest, PartDirectory};
+use crate::common::terminal::say;
 use crate::common::whole_backup::WholeDirectory;
 use crate::snapshot::{self, MemberArguments};
 
@@ -273,11 +274,6 @@ impl Restorer<'_> {
         }
         Ok(rebuilt)
     }
-}
-
-/// The restore goes on even if this cannot be written.
-fn say(line: std::fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "{line}");
 }
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> ArchiveError {

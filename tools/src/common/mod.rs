@@ -15,4 +15,5 @@ pub(crate) mod shards;
 pub(crate) mod signals;
 pub(crate) mod size;
 pub(crate) mod table;
+pub(crate) mod terminal;
 pub(crate) mod whole_backup;

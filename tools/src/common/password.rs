@@ -1,4 +1,5 @@
-//! Reads passwords from the terminal, standard input or a file.
+//! Reads passwords from the terminal or standard input. This is not left to `rpassword`, which prompts before
+//! it turns the echo off, drops a password's tabs, and reads without a bound.
 //!
 //! Invariants:
 //! - A terminal does not echo a password: echo is off before the prompt appears.
@@ -9,6 +10,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 
+use member::base::safe_text::for_terminal;
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
@@ -28,11 +30,6 @@ pub(crate) fn from_stdin(prompt: &str) -> io::Result<String> {
     ask(prompt, io::stderr(), stdin.as_fd(), stdin.lock())
 }
 
-/// Reads the first line of a file.
-pub(crate) fn from_file(path: &std::path::Path) -> io::Result<String> {
-    read_line(member::base::text_file::read(path)?.as_bytes(), None)
-}
-
 fn ask(
     prompt: &str,
     mut prompts: impl Write,
@@ -40,7 +37,7 @@ fn ask(
     input: impl BufRead,
 ) -> io::Result<String> {
     let no_echo = NoEcho::start(descriptor)?;
-    prompts.write_all(prompt.as_bytes())?;
+    prompts.write_all(for_terminal(prompt).as_bytes())?;
     let line = read_line(input, no_echo.as_ref().and_then(NoEcho::interrupt_key));
     drop(no_echo);
     if !prompt.is_empty() {
@@ -110,8 +107,8 @@ mod tests {
 
     #[test]
     fn a_password_is_one_bounded_line_of_text() {
-        let mut input = &b"two words\r\nlast"[..];
-        assert_eq!(read_line(&mut input, None).unwrap(), "two words");
+        let mut input = &b"two\twords\r\nlast"[..];
+        assert_eq!(read_line(&mut input, None).unwrap(), "two\twords");
         assert_eq!(read_line(&mut input, None).unwrap(), "last");
         assert_eq!(read_line(&mut input, None).unwrap(), "");
         assert!(read_line(&[b'a'; LINE_BYTES_MAX][..], None).is_ok());

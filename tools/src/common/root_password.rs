@@ -2,20 +2,20 @@
 //!
 //! Invariant: the password is hashed here, so it reaches no member.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use api::policy::{LOCKED_HASH, Root};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use member::base::input::read_password;
 
 use super::password;
+use super::terminal::warn;
 
 /// Why a restore asks for a password.
 pub(crate) const INHERITED: &str = "the backup has no password for root, because its keyspace inherited that from the cluster or \
      a salvage lost it";
-const OUTER_SPACES: &str =
-    "the password in --root-password-file begins or ends with white space, which is part of it";
 /// The default of the members' `--bcrypt-cost`.
 const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores further bytes.
@@ -42,10 +42,10 @@ impl RootArguments {
         let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
         let password_hash = match (&self.root_password_file, &self.root_cn, reason) {
             (Some(path), ..) => {
-                let text = password::from_file(path)
+                let (text, warning) = read_password(path)
                     .map_err(|error| format!("cannot read --root-password-file: {error}"))?;
-                if text.trim() != text {
-                    let _ = writeln!(io::stderr(), "Warning: {OUTER_SPACES}");
+                if let Some(warning) = warning {
+                    warn(&format!("the password in --root-password-file {warning}"));
                 }
                 hash(&text, salt)?
             }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use api::endpoint::Endpoint;
 use clap::Args;
 use corestone_client::{Credentials, Options};
 use member::base::config_error::ConfigError;
@@ -107,8 +108,8 @@ impl SecurityArguments {
 
 /// Enables TLS with the system's CAs if an endpoint is https or unixs and no TLS flag was given.
 pub(crate) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
-    let is_secure = |url: &str| url.starts_with("https://") || url.starts_with("unixs:");
-    let uses_tls = options.endpoints.iter().any(|endpoint| is_secure(&endpoint.to_lowercase()));
+    let is_secure = |url: &String| url.parse().is_ok_and(|it: Endpoint| it.uses_tls(false));
+    let uses_tls = options.endpoints.iter().any(is_secure);
     if uses_tls { enable_tls(options) } else { Ok(()) }
 }
 

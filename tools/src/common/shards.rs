@@ -9,7 +9,7 @@
 //! - Without a manifest, the number of shards comes from the files' labels or from the operator. It is never guessed.
 
 use std::fs::{self, DirBuilder};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
@@ -27,8 +27,6 @@ use super::saved_settings::SavedSettings;
 
 const MANIFEST_NAME: &str = "manifest.json";
 const MANIFEST_FORMAT: u64 = 1;
-/// Only this much of a JSON file is read. A manifest of 256 shards has about 20 KiB.
-const JSON_SIZE_BYTES_MAX: u64 = 1 << 20;
 
 /// What a directory's manifest says of its files.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -192,8 +190,7 @@ fn read_manifest(directory: &Path) -> Result<Stored<Manifest>, SnapshotError> {
 }
 
 pub(super) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
-    let text = fs::File::open(path)?.take(JSON_SIZE_BYTES_MAX);
-    Ok(serde_json::from_reader(io::BufReader::new(text))?)
+    Ok(serde_json::from_str(&member::base::input::read_text(path)?)?)
 }
 
 pub(super) fn file_of(directory: &Path, shard: u16) -> PathBuf {

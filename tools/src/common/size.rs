@@ -1,4 +1,5 @@
-//! Formats byte counts for display, as etcdctl and etcdutl do.
+//! Formats byte counts for display, as etcdctl and etcdutl do. Scripts parse that text, and `bytesize` would
+//! print `20.5 kB` for their `20 kB`.
 
 /// Formats a size as etcdctl does: decimal units, with one decimal place below 10.
 pub(crate) fn human_size(size_bytes: i64) -> String {

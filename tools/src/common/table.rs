@@ -1,31 +1,23 @@
 //! Draws tables as etcdctl and etcdutl do.
 
-use std::io::{self, Write};
+use comfy_table::{Cell, CellAlignment, LineStyle, Table, presets};
+use member::base::safe_text::escaped_controls;
 
-/// Draws a table with centred headings and right-aligned cells.
-pub(crate) fn draw_table(
-    out: &mut Vec<u8>,
-    columns: &[&str],
-    rows: &[Vec<String>],
-) -> io::Result<()> {
-    let size = |text: &str| text.chars().count();
-    let widths: Vec<usize> = (0..columns.len())
-        .map(|slot| {
-            let cells = rows.iter().map(|row| size(&row[slot]));
-            cells.chain([size(columns[slot])]).max().unwrap_or(0)
-        })
-        .collect();
-    let rule = |out: &mut Vec<u8>, [left, middle, right]: [&str; 3]| {
-        let lines: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-        writeln!(out, "{left}{}{right}", lines.join(middle))
-    };
-    rule(out, ["┌", "┬", "┐"])?;
-    let names = columns.iter().zip(&widths).map(|(name, width)| format!(" {name:^width$} "));
-    writeln!(out, "│{}│", names.collect::<Vec<_>>().join("│"))?;
-    rule(out, ["├", "┼", "┤"])?;
-    for row in rows {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!(" {cell:>width$} "));
-        writeln!(out, "│{}│", cells.collect::<Vec<_>>().join("│"))?;
-    }
-    rule(out, ["└", "┴", "┘"])
+/// Draws a table with centred headings and right-aligned cells. Its last line has no ending.
+pub(crate) fn draw_table(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let mut table = Table::new();
+    table
+        .load_style(presets::UTF8_FULL_CONDENSED.with_solid_inner_borders().header_separator(RULE));
+    let names = || columns.iter().map(|name| escaped_controls(name));
+    let cell =
+        |text: String| Cell::new(escaped_controls(&text)).set_alignment(CellAlignment::Right);
+    table
+        .set_header(names())
+        .add_rows(rows.into_iter().map(|row| Vec::from_iter(row.into_iter().map(cell))));
+    // The library would put an odd space before a heading, and etcdctl puts it behind.
+    let widths = table.column_max_content_widths().into_iter().map(usize::from);
+    table.set_header(names().zip(widths).map(|(name, width)| format!("{name:^width$}")));
+    table.to_string()
 }
+
+const RULE: LineStyle = LineStyle::new('├', '─', '┼', '┤');

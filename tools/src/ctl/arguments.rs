@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args, Parser, Subcommand};
 use corestone_client::Cursor;
-use member::config::parse_size;
+use member::config::{duration, parse_size};
 
 use super::admin::AdminCommand;
 use super::computed::{AddArguments, AppendArguments, ClaimArguments};
@@ -57,17 +57,17 @@ pub struct CtlArguments {
     #[arg(long, global = true)]
     pub(super) hex: bool,
     /// Time limit for one connection attempt
-    #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
+    #[arg(long, global = true, default_value = "2s", value_parser = duration::parse)]
     pub(super) dial_timeout: Duration,
     /// Time limit for a request; a watch, keep-alive, lock or election runs until it is stopped
     /// [default: 5s, and none for defrag and the download of a backup]
-    #[arg(long, global = true, value_parser = go_duration)]
+    #[arg(long, global = true, value_parser = duration::parse)]
     pub(super) command_timeout: Option<Duration>,
     /// Idle time after which the client pings the server
-    #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
+    #[arg(long, global = true, default_value = "2s", value_parser = duration::parse)]
     pub(super) keepalive_time: Duration,
     /// Time limit for the response to a ping
-    #[arg(long, global = true, default_value = "6s", value_parser = go_duration)]
+    #[arg(long, global = true, default_value = "6s", value_parser = duration::parse)]
     pub(super) keepalive_timeout: Duration,
     #[command(flatten)]
     pub(super) security: SecurityArguments,
@@ -467,38 +467,6 @@ pub(super) fn go_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses a duration in Go's syntax, such as `1m30s`, `500ms` or `0`.
-pub(super) fn go_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("invalid duration {text:?}");
-    let mut rest = text;
-    let mut sum = Duration::ZERO;
-    if rest == "0" {
-        return Ok(sum);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?;
-        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-        rest = &rest[digits..];
-        let unit_size = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let seconds = match &rest[..unit_size] {
-            "ns" => 1e-9,
-            "us" | "µs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(invalid()),
-        };
-        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| invalid())?;
-        sum = sum.checked_add(part).ok_or_else(invalid)?;
-        rest = &rest[unit_size..];
-    }
-    Ok(sum)
-}
-
 /// Parses a time to live.
 pub(super) fn seconds(text: &str) -> Result<i64, &'static str> {
     text.parse().map_err(|_| "give a number of seconds without a unit, such as 60 for a minute")
@@ -512,17 +480,6 @@ pub(super) fn positive_seconds(text: &str) -> Result<i64, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_read_as_go_does() {
-        assert_eq!(go_duration("1m30s"), Ok(Duration::from_secs(90)));
-        assert_eq!(go_duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(go_duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(go_duration("0"), Ok(Duration::ZERO));
-        for text in ["", "5", "s", "1x", "-1s", "1s2"] {
-            assert!(go_duration(text).is_err(), "{text}");
-        }
-    }
 
     #[test]
     fn flags_stand_before_and_behind_the_command() {

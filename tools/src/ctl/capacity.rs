@@ -10,9 +10,10 @@ use net::etcd::proto::corestonepb::MemberSummary;
 use shard::resource_plan::ResourcePlan;
 
 use super::admin::client::AdminClient;
-use super::admin::others::{note, survey};
+use super::admin::others::survey;
 use super::options::CtlOptions;
 use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::terminal::note;
 
 /// Refuses a keyspace that a member cannot hold, and notes the members that could give it more cores.
 pub(super) async fn check(name: &str, shards: u16, options: &CtlOptions) -> Result<(), Failure> {

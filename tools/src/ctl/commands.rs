@@ -7,7 +7,6 @@ use std::io::{self, BufRead, Read, Write};
 use api::status::COMPACTED;
 use corestone_client::{Cursor, Error, InvalidCursor, RangeRequest, Txn};
 
-use super::admin::others::note;
 use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, EndpointCommand, GetArguments,
     TxnArguments,
@@ -25,6 +24,7 @@ use super::summary::range::SUMMARIES;
 use super::txn_text::TxnText;
 use super::{admin, keyspace, lease, listing, local, membership, status, streamed_get, watch};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::terminal::note;
 
 /// Runs a command to completion and writes its output to `out`.
 pub(super) async fn run(arguments: CtlArguments, out: Sink) -> Result<(), Failure> {
@@ -138,7 +138,7 @@ async fn run_txn(txn: &TxnArguments, ctl: &Invocation) -> Result<(), Failure> {
     let (options, printer) = ctl.start(keys::TXN).await?;
     let mut prompts = io::stdout();
     let prompts: Option<&mut dyn Write> = if txn.interactive { Some(&mut prompts) } else { None };
-    let text = TxnText::read(&mut io::stdin().lock(), prompts, ctl.arguments.program)?;
+    let text = TxnText::read(io::stdin(), prompts, ctl.arguments.program)?;
     if let Some(request) = text.request() {
         let response = Store::connect(options).await?.txn(&Txn::from(request)).await?;
         return printer.show_response(&response);

@@ -9,7 +9,6 @@ use corestone_client::WatchMessage;
 use futures_util::future::select_all;
 use tokio::sync::mpsc;
 
-use super::admin::others::say;
 use super::arguments::WatchArguments;
 use super::parsing::matches_like_go;
 use super::printer::Printer;
@@ -17,6 +16,7 @@ use super::quoted::words;
 use super::store::Store;
 use super::watch::{Watch, request_of};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure};
+use crate::common::terminal::say;
 
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
@@ -50,7 +50,7 @@ async fn execute(
     printer: &Printer<WatchMessage>,
 ) -> Result<(), Failure> {
     let words: Vec<_> = words(line)?.into_iter().map(OsString::from_vec).collect();
-    let refuse = |why: &str| say(&format!("Invalid command {} ({why})", line.escape_debug()));
+    let refuse = |why: &str| say(format!("Invalid command {} ({why})", line.escape_debug()));
     match words.first().and_then(|word| word.to_str()) {
         Some("progress") => watches.iter().for_each(Watch::request_progress),
         Some("watch") => {

@@ -15,7 +15,7 @@ use net::etcd::proto::corestonepb::configure_request::Switch;
 use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, update_request};
 
 use super::admin::client::AdminClient;
-use super::admin::others::{Others, note, warn};
+use super::admin::others::Others;
 use super::admin::refuse;
 use super::connection::{connect, without_keyspace};
 use super::invocation::Invocation;
@@ -30,6 +30,7 @@ use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
 use crate::common::saved_settings::SavedSettings;
 use crate::common::size::human_size;
+use crate::common::terminal::{note, warn};
 
 /// A quota outside these bounds probably has a missing or wrong unit.
 const QUOTA_BYTES_LOW: i64 = 100_000;

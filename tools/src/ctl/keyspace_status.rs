@@ -9,11 +9,11 @@ use net::etcd::proto::corestonepb::{CoreStatus, KeyspaceStatusRequest, KeyspaceS
 use serde::Serialize;
 
 use super::admin::client::AdminClient;
-use super::admin::others::note;
 use super::output::Text;
 use super::printer::Format::{Json, Simple, Table};
 use super::printer::{Output, Printer};
 use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::terminal::note;
 
 const COLUMNS: [&str; 6] = ["SHARD", "USER", "LIMIT", "USED", "MAX", "EXCEEDED"];
 

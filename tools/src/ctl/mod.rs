@@ -45,7 +45,7 @@ mod watch;
 
 use std::cell::RefCell;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io;
 use std::process::ExitCode;
 use std::rc::Rc;
 
@@ -58,6 +58,7 @@ pub(crate) use target::backup_endpoints;
 
 use crate::common::directions;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::terminal::report_error;
 
 /// Returns the syntax of `corestone ctl`, for manual pages and shell completions.
 pub fn command() -> clap::Command {
@@ -126,8 +127,7 @@ fn exit_code_of(kind: ErrorKind) -> u8 {
 }
 
 fn report_failure(failure: &Failure) -> ExitCode {
-    // If the message cannot be written, the exit code still reports the failure.
-    let _ = writeln!(io::stderr(), "Error: {}", member::base::secrets::redact(&failure.message));
+    report_error(&failure.message);
     ExitCode::from(failure.code)
 }
 

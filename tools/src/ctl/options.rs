@@ -9,7 +9,6 @@ use corestone_client::{Options, ScopedOptions};
 use member::remote::grpc_client::Endpoint;
 
 use super::adapter::GrpcAdapter;
-use super::admin::others::{note, warn};
 use super::admin::refuse;
 use super::arguments::{CtlArguments, CtlCommand};
 use super::program::Program;
@@ -17,6 +16,7 @@ use super::{grpc, target};
 use crate::common::failure::Failure;
 use crate::common::keyspace_variable;
 use crate::common::security::enable_tls;
+use crate::common::terminal::{note, warn};
 
 /// The options of a command's connections. It dereferences to those that both protocols have.
 #[derive(Clone)]

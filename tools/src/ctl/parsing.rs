@@ -11,9 +11,9 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
-use super::admin::others::warn;
 use super::arguments::{CtlArguments, CtlCommand, go_bool};
 use super::program::Program;
+use crate::common::terminal::warn;
 
 const PREFIX: &str = "ETCDCTL_";
 

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::rc::Rc;
 
 use corestone_client::{Cursor, Response, ResponseHeader};
+use member::base::safe_text::for_terminal;
 
 use super::output::{Style, Text};
 use crate::common::failure::{EXIT_BAD_FEATURE, Failure};
@@ -84,9 +85,9 @@ impl<T: ?Sized> Printer<T> {
         Ok(self.write(&text.bytes)?)
     }
 
-    /// Prints a line verbatim, whatever the output format.
+    /// Prints a line, whatever the output format.
     pub(super) fn show_line(&self, line: &str) -> io::Result<()> {
-        self.write(format!("{line}\n").as_bytes())
+        self.write(format!("{}\n", for_terminal(line)).as_bytes())
     }
 
     /// Flushes, so that a program that reads a watch sees each event at once.

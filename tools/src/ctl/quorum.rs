@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use api::endpoint::{Address, Endpoint};
 use corestone_client::ScopedOptions;
 use corestone_client::identity::identify;
 use futures_util::future::join_all;
@@ -60,14 +61,9 @@ async fn cause_while_serving(options: &ScopedOptions) -> Option<Option<String>> 
 
 /// Describes what the member at `endpoint` waits for, if it is starting.
 async fn start_of(endpoint: &str) -> Option<String> {
-    let response = match endpoint.split_once(':') {
-        Some(("unix" | "unixs", path)) if path.parse::<u16>().is_err() => {
-            ask(UnixStream::connect(path.strip_prefix("//").unwrap_or(path)).await.ok()?).await?
-        }
-        _ => {
-            ask(TcpStream::connect(endpoint.rsplit("://").next()?.split('/').next()?).await.ok()?)
-                .await?
-        }
+    let response = match endpoint.parse::<Endpoint>().ok()?.address {
+        Address::Unix(path) => ask(UnixStream::connect(path).await.ok()?).await?,
+        Address::Tcp(host, port) => ask(TcpStream::connect((host, port)).await.ok()?).await?,
     };
     let name = response.strip_prefix(RESPONSE_HEAD)?;
     let wait = StartWait::ALL.into_iter().find(|wait| wait.name() == name);

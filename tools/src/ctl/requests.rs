@@ -204,11 +204,15 @@ pub(super) fn key_range(
     }
 }
 
+/// No member of corestone accepts over 16 MiB, but one of etcd can be set to.
+const VALUE_SIZE_MIB_MAX: u64 = 64;
+
 /// Reads a value that the arguments lack. `needs` is the error text if there is no input.
 pub(super) fn read_value(input: Option<&mut dyn Read>, needs: &str) -> Result<Vec<u8>, Failure> {
-    let mut value = Vec::new();
-    input.ok_or_else(|| Failure::new(EXIT_BAD_ARGUMENTS, needs))?.read_to_end(&mut value)?;
-    Ok(value)
+    let input = input.ok_or_else(|| Failure::new(EXIT_BAD_ARGUMENTS, needs))?;
+    member::base::input::read_all(input, VALUE_SIZE_MIB_MAX).map_err(|error| {
+        Failure::from(error).reworded(|why| format!("cannot take the value from the input: {why}"))
+    })
 }
 
 /// Parses the value of `--consistency`.

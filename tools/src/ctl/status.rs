@@ -12,7 +12,7 @@ use net::etcd::proto::etcdserverpb::{
 };
 
 use super::admin::client::AdminClient;
-use super::admin::others::{note, say, warn_of_trouble};
+use super::admin::others::warn_of_trouble;
 use super::arguments::EndpointCommand;
 use super::connection::{connect, connect_to_first_shard, shards_of, with_endpoint, with_shard};
 use super::invocation::Invocation;
@@ -24,6 +24,7 @@ use super::program::Program;
 use super::quorum;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::security::enable_tls_for_https;
+use crate::common::terminal::{note, say};
 
 pub(super) async fn run(
     command: EndpointCommand,
@@ -125,7 +126,7 @@ async fn gather<T>(
         {
             return Err(failure);
         }
-        say(&format!("Failed to get the {what} of endpoint {endpoint} ({})", failure.message));
+        say(format!("Failed to get the {what} of endpoint {endpoint} ({})", failure.message));
         last = Some(failure.with_code(EXIT_ERROR));
     }
     Ok((all, last))
@@ -201,7 +202,7 @@ async fn run_health(
         let error = failure.as_ref().map(|it| it.message.clone()).unwrap_or_default();
         let took = started_at.elapsed();
         if !error.is_empty() && format == Format::Simple {
-            say(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
+            say(format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
         }
         note_diagnosis(failure.as_ref(), &options).await;
         Ok(EndpointHealth { endpoint: endpoint.clone(), took, error })

@@ -11,14 +11,13 @@ use member::remote::grpc_client::{Endpoint, srv_targets};
 use tokio::time::timeout;
 
 use super::adapter::GrpcAdapter;
-use super::admin::others::warn;
 use super::arguments::CtlArguments;
 use super::grpc;
 use super::program::Program;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::security::SecurityArguments;
+use crate::common::terminal::warn;
 
-pub(super) const PORT_DEFAULT: u16 = 2379;
 const HOST_DEFAULT: &str = "127.0.0.1";
 const ENDPOINTS_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
 const DISCOVERY_VARIABLE: &str = "ETCDCTL_DISCOVERY_SRV";
@@ -46,14 +45,9 @@ pub(super) async fn endpoints(
     normalize(arguments.endpoints.iter().map(String::as_str))
 }
 
-/// Drops blanks, and adds the default port where there is none.
+/// Drops blanks and quotes, and adds the default port where there is none.
 fn normalize<'a>(list: impl Iterator<Item = &'a str>) -> Result<Vec<String>, Failure> {
-    let complete = |endpoint: &str| {
-        let with_port = format!("{}:{PORT_DEFAULT}", endpoint.trim_end_matches('/'));
-        let lacks_port =
-            endpoint.parse::<Endpoint>().is_err() && with_port.parse::<Endpoint>().is_ok();
-        if lacks_port { with_port } else { endpoint.to_owned() }
-    };
+    let complete = |text: &str| text.parse().map_or(text.to_owned(), |it: Endpoint| it.to_string());
     let named = list.map(str::trim).filter(|it| !it.is_empty());
     let endpoints: Vec<_> = named.map(complete).collect();
     if endpoints.is_empty() {

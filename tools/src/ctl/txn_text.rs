@@ -18,13 +18,14 @@
 //! A request `add`, `append` or `put --ttl` makes it an extended transaction, which etcd lacks.
 
 use std::ffi::OsString;
-use std::io::{BufRead, Write};
+use std::io::{BufRead, BufReader, Read, Take, Write};
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{CommandFactory, FromArgMatches};
 use corestone_client::{
     CompareResult, CompareTarget, ExtendedOp, ExtendedTxn, Guard, Operand, RequestOp, TxnRequest,
 };
+use member::base::input::decode;
 
 use super::arguments::{TxnLine, TxnOp};
 use super::computed::OwnedComputed;
@@ -33,6 +34,10 @@ use super::program::Program;
 use super::quoted::{unquote, words};
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
 use crate::common::failure::{EXIT_INVALID_INPUT, Failure};
+use crate::common::terminal::warn;
+
+/// Enough for the largest write with an escape for every byte.
+const SIZE_MIB_MAX: u64 = 64;
 
 /// A parsed transaction.
 #[derive(Debug, Default)]
@@ -75,10 +80,11 @@ impl TxnText {
     /// Reads a transaction from `input`. If `prompts` is given, writes a prompt to it before each
     /// section.
     pub(super) fn read(
-        input: &mut impl BufRead,
+        input: impl Read,
         mut prompts: Option<&mut dyn Write>,
         program: Program,
     ) -> Result<TxnText, Failure> {
+        let input = &mut BufReader::new(input.take(SIZE_MIB_MAX << 20));
         let mut text = TxnText::default();
         let mut prompt = |what: &str| match &mut prompts {
             Some(prompts) => writeln!(prompts, "{what}"),
@@ -95,6 +101,15 @@ impl TxnText {
         prompt("failure requests (get, put, del):")?;
         for line in section(input)? {
             text.failure.push(op(&line, program)?);
+        }
+        // Only what has arrived is examined, because a script may keep its pipe open for the result.
+        if !input.buffer().trim_ascii().is_empty() {
+            let surplus = "text follows the transaction's third section; end each section with \
+                           exactly one empty line";
+            match program {
+                Program::Ctl => return Err(Failure::new(EXIT_INVALID_INPUT, surplus)),
+                Program::Etcdctl => warn(surplus),
+            }
         }
         Ok(text)
     }
@@ -163,22 +178,26 @@ impl PlainOp {
     }
 }
 
-/// Reads lines up to the next empty line. The end of the input before that is an error.
-fn section(input: &mut impl BufRead) -> Result<Vec<String>, Failure> {
+/// Reads lines up to the next empty line. The end of the input before that is an error, because the
+/// program that wrote it may have failed.
+fn section(input: &mut BufReader<Take<impl Read>>) -> Result<Vec<String>, Failure> {
+    let refuse = |message: String| Failure::new(EXIT_INVALID_INPUT, message);
+    let unreadable = |error| refuse(format!("cannot read the transaction: {error}"));
     let mut lines = Vec::new();
     loop {
-        let mut line = String::new();
-        let size = input
-            .read_line(&mut line)
-            .map_err(|error| Failure::new(EXIT_INVALID_INPUT, error.to_string()))?;
-        if size == 0 || !line.ends_with('\n') {
-            return Err(Failure::new(EXIT_INVALID_INPUT, "EOF"));
+        let mut bytes = Vec::new();
+        input.read_until(b'\n', &mut bytes).map_err(unreadable)?;
+        match decode(&bytes).map_err(unreadable)?.strip_suffix('\n').map(str::trim) {
+            Some("") => return Ok(lines),
+            Some(line) => lines.push(line.to_owned()),
+            None if input.get_ref().limit() == 0 => {
+                return Err(refuse(format!("the transaction is larger than {SIZE_MIB_MAX} MiB")));
+            }
+            None => {
+                let remedy = "end each of the transaction's three sections with an empty line";
+                return Err(refuse(format!("EOF; {remedy}")));
+            }
         }
-        let line = line.trim_end_matches(['\n', '\r']);
-        if line.is_empty() {
-            return Ok(lines);
-        }
-        lines.push(line.to_owned());
     }
 }
 
@@ -249,7 +268,7 @@ mod tests {
     use crate::common::failure::EXIT_BAD_ARGUMENTS;
 
     fn read(text: &str) -> Result<TxnText, u8> {
-        TxnText::read(&mut text.as_bytes(), None, Program::Ctl).map_err(|failure| failure.code)
+        TxnText::read(text.as_bytes(), None, Program::Ctl).map_err(|failure| failure.code)
     }
 
     #[test]
@@ -315,9 +334,23 @@ mod tests {
     }
 
     #[test]
+    fn a_file_is_read_as_it_was_meant_or_refused_with_the_cause() {
+        let saved = read("\u{feff}\r\n  put a 1 \r\n \r\n\r\n\r\n").unwrap();
+        assert_eq!(saved.request(), read("\nput a 1\n\n\n").unwrap().request());
+        let refusal =
+            |input: &mut dyn Read| TxnText::read(input, None, Program::Ctl).unwrap_err().message;
+        assert!(refusal(&mut &b"\nput a 1\n\nget a\n"[..]).contains("with an empty line"));
+        // Here the put would be a request of the third section.
+        let doubled = b"mod(\"a\") = \"0\"\n\n\nput a 1\n\n\nget a\n\n";
+        assert!(refusal(&mut &doubled[..]).contains("exactly one empty line"));
+        assert!(refusal(&mut &b"\xff\xfe\n\0\n\0\n\0"[..]).contains("save it as UTF-8"));
+        assert!(refusal(&mut std::io::repeat(b'a')).contains("larger than 64 MiB"));
+    }
+
+    #[test]
     fn prompts_are_etcdctls() {
         let mut prompts = Vec::new();
-        TxnText::read(&mut &b"\n\n\n"[..], Some(&mut prompts), Program::Ctl).unwrap();
+        TxnText::read(&b"\n\n\n"[..], Some(&mut prompts), Program::Ctl).unwrap();
         let expected = "compares:\nsuccess requests (get, put, del):\n\
                         failure requests (get, put, del):\n";
         assert_eq!(String::from_utf8(prompts).unwrap(), expected);

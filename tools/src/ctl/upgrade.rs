@@ -6,12 +6,12 @@ use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::UpgradeRequest;
 
 use super::admin::client::AdminClient;
-use super::admin::others::warn;
 use super::admin::refuse;
 use super::connection::{connect, without_keyspace};
 use super::invocation::Invocation;
 use super::output::endpoints;
 use crate::common::failure::Failure;
+use crate::common::terminal::warn;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct UpgradeArguments {

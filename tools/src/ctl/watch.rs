@@ -2,7 +2,6 @@
 //! each.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
@@ -22,6 +21,7 @@ use super::quoted::quote;
 use super::requests::key_range;
 use super::store::{Store, cursor_needs_shards};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, Failure};
+use crate::common::terminal::say;
 
 pub(super) async fn run(arguments: WatchArguments, ctl: &Invocation) -> Result<(), Failure> {
     let (options, printer) = ctl.start(keys::WATCH).await?;
@@ -147,8 +147,7 @@ fn failure_of(error: Error) -> Failure {
         Error::Status { message, .. } if *message == NO_LEADER.message => message,
         _ => return Failure::from(error),
     };
-    // If the message cannot be written, the exit code still reports the failure.
-    let _ = writeln!(io::stderr(), "watch was canceled ({reason})");
+    say(format_args!("watch was canceled ({reason})"));
     Failure::new(EXIT_INTERRUPTED, "watch is canceled by the server")
 }
 

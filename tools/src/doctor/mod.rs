@@ -53,6 +53,8 @@ use probe::Job;
 use report::Report;
 use storage::Storage;
 
+use crate::common::terminal::say;
+
 /// Check whether this host suits a member, and say what to change and why. Nothing is changed.
 #[derive(Debug, Parser)]
 #[command(name = "corestone doctor", max_term_width = 100, after_help = AFTER_HELP)]
@@ -206,18 +208,14 @@ fn print(text: &str, code: u8) -> ExitCode {
     match io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()) {
         Ok(()) => ExitCode::from(code),
         Err(error) => {
-            // If the message cannot be written, the exit code still reports the failure.
-            let _ = writeln!(io::stderr(), "Error: the report cannot be written: {error}");
+            say(format_args!("Error: the report cannot be written: {error}"));
             ExitCode::from(EXIT_NOT_WRITTEN)
         }
     }
 }
 
 fn refuse(error: &ConfigError) -> ExitCode {
-    for line in error.to_string().trim_end().lines() {
-        // If the message cannot be written, the exit code still reports the failure.
-        let _ = writeln!(io::stderr(), "{}", report::printable(line));
-    }
+    say(error.to_string().trim_end());
     ExitCode::from(EXIT_USAGE)
 }
 

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::fmt::Write;
 
-use member::base::safe_text::{escaped_controls, escaped_json};
+use member::base::safe_text::{escaped_controls, for_terminal};
 use member::base::secrets::redact;
 use member::config::Settings;
 use serde::Serialize;
@@ -53,7 +53,7 @@ impl Report {
 
     pub(super) fn to_json(&self) -> String {
         let json = serde_json::to_string_pretty(self).expect("a report is numbers and text");
-        escaped_json(redact(&json).into_owned()) + "\n"
+        format!("{}\n", for_terminal(&redact(&json)))
     }
 
     /// Failures come first, and then warnings.
@@ -135,7 +135,7 @@ fn wrapped(text: &str) -> String {
 }
 
 /// Escapes control characters, and removes credentials from URLs.
-pub(super) fn printable(text: &str) -> String {
+fn printable(text: &str) -> String {
     escaped_controls(&redact(text))
 }
 

@@ -47,9 +47,7 @@ pub(super) fn duration(us: u64) -> String {
 }
 
 pub(super) fn size(bytes: u64) -> String {
-    let power = (bytes.max(1).ilog2() / 10) as usize;
-    let unit = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power];
-    format!("{} {unit}", rounded(bytes as f64 / (1_u64 << (10 * power)) as f64))
+    bytesize::ByteSize(bytes).to_string().replace(".0 ", " ")
 }
 
 /// Keeps one decimal place below 100.

@@ -35,6 +35,8 @@ pub(crate) use inventory::Inventory;
 use member::base::error::DirectoryError;
 use member::files::reading::ReadError;
 use member::files::reading::paths::KeyspacePaths;
+
+use crate::common::terminal::{Terminal, report_error};
 pub(crate) use segments::{WithProgress, is_truncated};
 pub(crate) use stopped::lock_stopped;
 
@@ -177,14 +179,13 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(if error.use_stderr() { EXIT_FAILED } else { 0 });
         }
     };
-    let mut out = BufWriter::new(io::stdout().lock());
-    let outcome = run(&arguments.command, &mut out, &mut io::stderr());
+    let mut out = Terminal(BufWriter::new(io::stdout().lock()));
+    let outcome = run(&arguments.command, &mut out, &mut Terminal(io::stderr()));
     match outcome.and_then(|verdict| Ok(out.flush().map(|()| verdict)?)) {
         Ok(Verdict::Intact) => ExitCode::SUCCESS,
         Ok(Verdict::Corrupt) => ExitCode::from(EXIT_CORRUPT),
         Err(error) => {
-            // If the message cannot be written, the exit code still reports the failure.
-            let _ = writeln!(io::stderr(), "Error: {error}");
+            report_error(error);
             ExitCode::from(EXIT_FAILED)
         }
     }

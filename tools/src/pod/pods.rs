@@ -12,7 +12,6 @@ use member::tls::{KeyFiles, client_config};
 use net::url::{Place, Url};
 
 use super::retry::Result;
-use crate::common::password;
 
 /// The largest `replicas` that the chart's schema allows.
 pub(super) const PODS_MAX: u8 = 7;
@@ -96,8 +95,8 @@ impl Pods {
     /// Root's password, if the release has authentication.
     pub(super) fn password(&self) -> Result<Option<String>> {
         let Some(path) = &self.password_file else { return Ok(None) };
-        let password = password::from_file(Path::new(path));
-        Ok(Some(password.map_err(|error| format!("cannot read {path}: {error}"))?))
+        let password = member::base::input::read_password(Path::new(path));
+        Ok(Some(password.map_err(|error| format!("cannot read {path}: {error}"))?.0))
     }
 
     /// The flags of `ctl` and `backup run`. They hold the password, so no other process may get them.

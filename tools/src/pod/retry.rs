@@ -1,9 +1,10 @@
 //! Repeats a step until it succeeds, and reports what it waits for.
 
-use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use member::base::safe_text::escaped_controls;
+
+use crate::common::terminal::say;
 
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -12,8 +13,7 @@ pub(super) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Erro
 
 /// Writes a line to the container's log.
 pub(super) fn report(line: &str) {
-    // The step goes on even if this cannot be written.
-    let _ = writeln!(io::stderr(), "{}", escaped_controls(line));
+    say(escaped_controls(line));
 }
 
 /// Repeats `step`, which receives the time that has passed. After `limit`, returns its last error.

@@ -31,7 +31,7 @@ pub(super) struct Upgrade {
     #[arg(long, value_parser = value_parser!(u8).range(1..=i64::from(PODS_MAX)))]
     replicas: u8,
     /// How long to wait for the cluster
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = member::config::duration::parse)]
     timeout: Duration,
     /// Do not check that a rolling update can begin
     #[arg(long)]

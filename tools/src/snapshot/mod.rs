@@ -19,14 +19,12 @@ mod salvage;
 mod status;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use api::revision::Raise;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use member::base::checksum::Checksum;
-use member::base::secrets::redact;
 use member::config::{self, Invocation, Settings};
 use member::restore::contents::Contents;
 use member::restore::destination::Destination;
@@ -37,6 +35,7 @@ use crate::common::bump::{self, BumpArguments};
 use crate::common::directions::{self, BACKUP_COMMANDS, Kind};
 use crate::common::label::Label;
 use crate::common::root_password::{INHERITED, RootArguments};
+use crate::common::terminal::{note, report_error, say, show, warn};
 use crate::common::whole_backup;
 use crate::inspect::InspectError;
 
@@ -127,7 +126,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(arguments) => arguments,
         Err(_) if words.get(1).is_some_and(|word| word == "save") => {
             let hint = "`save` is a command of the client; run `corestone ctl snapshot save ...`";
-            let _ = writeln!(io::stderr(), "error: {hint}\n{BACKUP_COMMANDS}");
+            say(format_args!("error: {hint}\n{BACKUP_COMMANDS}"));
             return ExitCode::FAILURE;
         }
         Err(error) => {
@@ -147,16 +146,15 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         SnapshotCommand::Salvage(arguments) => return salvage::run(arguments),
     };
-    // If the output cannot be written, the exit code still reports the outcome.
     match done {
         Ok(line) => {
-            let _ = writeln!(io::stdout(), "{line}");
+            show(line);
             ExitCode::SUCCESS
         }
         Err(error) => {
             let message =
                 directions::misplaced(file, expected).unwrap_or_else(|| error.with_remedy());
-            let _ = writeln!(io::stderr(), "Error: {}", redact(&message));
+            report_error(message);
             ExitCode::FAILURE
         }
     }
@@ -173,7 +171,7 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         given.display()
     );
     if let Some(warning) = is_whole.then_some(rest).or_else(|| Label::read(file)?.warning(file)) {
-        let _ = writeln!(io::stderr(), "Warning: {warning}");
+        warn(&warning);
     }
     Ok(line)
 }
@@ -206,12 +204,11 @@ pub(crate) fn restore_member(
         .and_then(|restored| destination.finish().map(|()| restored))
         .inspect_err(|_| destination.roll_back())?;
     for warning in warnings {
-        let _ = writeln!(io::stderr(), "Warning: {warning}");
+        warn(&warning);
     }
     let (name, path) = (&settings.name, settings.data_directory.display());
     if raise.is_some() {
-        let note = "the cluster raises this revision when it starts, so that none is used twice";
-        let _ = writeln!(io::stderr(), "Note: {note}");
+        note("the cluster raises this revision when it starts, so that none is used twice");
     }
     Ok(format!("restored member {name} at revision {revision} in {path}"))
 }

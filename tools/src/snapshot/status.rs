@@ -40,9 +40,7 @@ fn render(summary: Summary, size_bytes: i64, format: Format) -> String {
         Format::Simple => row.join(", "),
         Format::Table => {
             let columns = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
-            let mut table = Vec::new();
-            draw_table(&mut table, &columns, &[row]).expect("writing to a Vec cannot fail");
-            String::from_utf8_lossy(&table).trim_end().to_owned()
+            draw_table(&columns, [row])
         }
         Format::Json => format!(
             "{{\"hash\":{hash},\"revision\":{revision},\"totalKey\":{keys},\

@@ -1,4 +1,5 @@
-//! Parses a process's table of mounts.
+//! Parses a process's table of mounts. `procfs` would refuse the whole table for one path that is not UTF-8,
+//! and keeps the escapes in paths.
 //!
 //! Source: proc_pid_mountinfo(5).
 
@@ -61,4 +62,17 @@ fn unescaped(mut path: &[u8]) -> PathBuf {
         path = if escaped.is_some() { &rest[3..] } else { rest };
     }
     OsString::from_vec(bytes).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_may_have_any_bytes() {
+        let mounts =
+            parse(b"1 0 8:1 / /caf\xe9 rw - ext4 a rw\n2 1 8:2 / /my\\040data rw - xfs b rw");
+        let points = mounts.iter().map(|mount| mount.point.as_os_str().as_encoded_bytes());
+        assert!(points.eq([&b"/caf\xe9"[..], b"/my data"]));
+    }
 }

@@ -1,4 +1,5 @@
 //! Reads the limits of a process from /proc and its cgroups, for both the member and `doctor`.
+//! `procfs` does not read the files of cgroups, and loses a whole file to one name that is not UTF-8.
 //!
 //! Invariant: a limit is reported as absent only if the kernel shows that. Any other failure to read
 //! it is in [`Limit::unread`].

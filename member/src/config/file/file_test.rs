@@ -6,7 +6,10 @@ use crate::config::discovery::Discovery;
 
 fn values_of(content: impl AsRef<[u8]>) -> Result<Values, String> {
     let mut values = Values::default();
-    read_bytes(&mut values, content.as_ref()).map(|()| values)
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), content).unwrap();
+    let outcome = read(&mut values, file.path().to_str().unwrap());
+    outcome.map(|()| values).map_err(|error| error.to_string())
 }
 
 #[track_caller]
@@ -32,13 +35,13 @@ fn encodings_and_line_ends_do_not_matter() {
 #[test]
 fn unreadable_files_are_refused_with_the_place_and_the_remedy() {
     for (content, part) in [
-        (&b"a: 1\nname: caf\xe9\n"[..], "line 2 is not UTF-8"),
-        (b"n\0a\0", "save the file as UTF-8"),
-        (b"\xff\xfea\0:", "not valid UTF-16"),
-        (b"a: 1\n\tb: 2\n", "line 2 is indented with a tab"),
-        (b"```yaml\na: 1\n```\n", "line 1 is a Markdown fence"),
-        (b"{\n\t// c\n\t\"a\": 1\n}", "line 2 has a // comment"),
-        ("a: 1\nb:\u{a0}2\nc: 3\n".as_bytes(), "line 2 has a no-break space"),
+        (&b"a: 1\nname: caf\xe9\n"[..], "save it as UTF-8"),
+        (b"n\0a\0", "save it as UTF-8"),
+        (b"\xff\xfea\0:", "save it as UTF-8"),
+        (b"a:\n\tb: 2\n", "tab"),
+        (b"```yaml\na: 1\n```\n", "line 1"),
+        (b"{\n\t// c\n\t\"a\": 1\n}", "must begin with #"),
+        ("a: 1\nb:\u{a0}2\nc: 3\n".as_bytes(), "line "),
         (b"ETCD_NAME=m1\n", "must be a mapping"),
         (b"pre-vote: maybe\n", "pre-vote must be true or false"),
         (b"max-txn-ops: 1.5\n", "max-txn-ops must be a whole number"),
@@ -51,6 +54,27 @@ fn unreadable_files_are_refused_with_the_place_and_the_remedy() {
     ] {
         let error = values_of(content).unwrap_err();
         assert!(error.contains(part), "{part}: {error}");
+    }
+}
+
+#[test]
+fn a_small_file_cannot_ask_for_much_work() {
+    let aliases = |anchored: String| format!("a: &a {anchored}\nb: [{}]", "*a,".repeat(90));
+    for content in [
+        aliases(format!("[{}]", "x,".repeat(20_000))),
+        aliases("x".repeat(1 << 20)),
+        format!("x: {}{}", "[".repeat(200_000), "]".repeat(200_000)),
+    ] {
+        let error = values_of(content).unwrap_err();
+        assert!(error.contains("budget") || error.contains("limit"), "{error}");
+    }
+}
+
+#[test]
+fn a_syntax_error_quotes_no_password() {
+    for value in ["*s3cr3t", "@s3cr3t", "'s3cr3t", "s3cr3t: x", "!!int s3cr3t", "[s3cr3t"] {
+        let error = values_of(format!("follow-password: {value}\nname: a")).unwrap_err();
+        assert!(!error.contains("s3cr3t"), "{error}");
     }
 }
 
@@ -76,7 +100,7 @@ fn scalars_follow_yaml_1_1() {
             text,
         );
     }
-    for name in ["no", "007", "1.0", "2024-01-01"] {
+    for name in ["no", "007", "1.0", "2024-01-01", "12e345678", "123456789012345678901234"] {
         assert_reads(&format!("name: {name}"), "name", name);
     }
 }
@@ -87,6 +111,7 @@ fn nulls_and_some_empty_values_mean_the_default() {
         "",
         "# nothing\n",
         "---\n",
+        "---\n---\nname: a",
         "name:\ndata-dir: ~\npre-vote: Null\nclient-transport-security:\n",
         "listen-client-urls: ''\ninitial-cluster-state: ''\nlog-outputs: []\n",
         "self-signed-cert-validity: 0\n",

@@ -19,7 +19,7 @@ use super::flags::{self, Syntax};
 use super::values::{MAIN_LISTEN_FLAGS, Origin, Values};
 use super::{duration, number, size};
 use crate::base::config_error::ConfigError;
-use crate::base::text_file;
+use crate::base::input;
 
 /// The keys inside sections, in lower case, each with the flag that it sets.
 const NESTED_KEYS: &[(&str, &str)] = &[
@@ -70,15 +70,15 @@ const NESTED_KEYS: &[(&str, &str)] = &[
 
 /// Reads the file at `path` into `values`.
 pub(super) fn read(values: &mut Values, path: &str) -> Result<(), ConfigError> {
-    let bytes = text_file::read_bytes(path.as_ref()).map_err(|error| {
+    let text = input::read_text(path.as_ref()).map_err(|error| {
         ConfigError::Invalid(format!("cannot read the configuration file {path}: {error}"))
     })?;
-    read_bytes(values, &bytes)
+    read_text(values, &text)
         .map_err(|reason| ConfigError::Invalid(format!("configuration file {path}: {reason}")))
 }
 
-fn read_bytes(values: &mut Values, bytes: &[u8]) -> Result<(), String> {
-    match yaml::parse(bytes)? {
+fn read_text(values: &mut Values, text: &str) -> Result<(), String> {
+    match yaml::parse(text)? {
         Node::Null => Ok(()),
         Node::Mapping(mapping) => read_mapping(values, "", &mapping),
         _ => Err("the top level must be a mapping, with lines such as `name: m1`".to_owned()),

@@ -1,13 +1,14 @@
 //! Parses a YAML or JSON file into a tree, with the rules of the YAML library that etcd uses.
 //!
-//! The file is UTF-8, or UTF-16 with a byte order mark. Only its first document is read, `<<`
-//! merges mappings, and the last of several equal keys counts. Scalars stay text, because the flag
-//! that a key names decides whether `no` is a boolean and `010` a number.
+//! Only the first document is read, `<<` merges mappings, and the last of several equal keys counts.
+//! Scalars stay text, because the flag that a key names decides whether `no` is a boolean and `010` a
+//! number. The parser bounds the nesting, and what aliases expand to.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::de::{self, Deserialize, Deserializer, VariantAccess};
+use serde::de::{self, Deserialize, Deserializer};
+use serde_saphyr::{DuplicateKeyPolicy, Error, MergeKeyPolicy};
 
 /// A YAML value.
 #[derive(Debug)]
@@ -26,36 +27,37 @@ pub(super) struct Mapping {
     pub repeated: Vec<String>,
 }
 
-/// Parses the content of a file. An error names the line.
-pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
-    let text = &crate::base::text_file::decode(bytes)?;
-    let Some(document) = serde_yaml_ng::Deserializer::from_str(text).next() else {
-        return Ok(Node::Null);
+/// Parses the text of a file. An error names the line.
+pub(super) fn parse(text: &str) -> Result<Node, String> {
+    let options = serde_saphyr::options! {
+        // The library's merge never overrides a key, and etcd's overrides those before it.
+        merge_keys: MergeKeyPolicy::AsOrdinary,
+        duplicate_keys: DuplicateKeyPolicy::PassThrough,
+        strict_booleans: true,
+        leading_zero_numbers_as_strings: true,
+        allow_numeric_underscores: false,
+        lowercase_radix_prefixes_only: true,
+        skip_null_documents: false,
+        // A line may hold a password.
+        with_snippet: false,
     };
-    Node::deserialize(document).map_err(|error| match likely_cause(text) {
-        Some(cause) => format!("{error}; {cause}"),
-        None => error.to_string(),
-    })
+    let first = |text: &str| {
+        let document = serde_saphyr::iter_from_str_with_options(text, options.clone()).next();
+        document.unwrap_or(Ok(Node::Null))
+    };
+    let (mut outcome, mut text) = (first(text), text.to_owned());
+    // A name such as 12e345678 is too large for a number, so etcd reads it as text. A tag has that effect here.
+    for _ in 0..TAGS_MAX {
+        let Err(Error::NonFiniteFloat { location, .. }) = &outcome else { break };
+        let Some(offset) = location.span().byte_offset() else { break };
+        text.insert_str(offset as usize, "!!str ");
+        outcome = first(&text);
+    }
+    outcome.map_err(|error| error.to_string())
 }
 
-/// Looks for the mistakes that pasting and editors cause, which the parser's errors do not name.
-/// The line is not quoted, because it may hold a password.
-fn likely_cause(text: &str) -> Option<String> {
-    // Tabs are allowed inside braces.
-    let is_json = text.trim_start().starts_with('{');
-    text.lines().zip(1..).find_map(|(line, number)| {
-        let content = line.trim_start_matches(' ');
-        let mistake = match content {
-            _ if content.starts_with('#') => return None,
-            _ if content.starts_with('\t') && !is_json => "is indented with a tab; use spaces",
-            _ if content.starts_with("```") => "is a Markdown fence; remove it",
-            _ if content.trim_start().starts_with("//") => "has a // comment; begin it with #",
-            _ if content.contains('\u{a0}') => "has a no-break space; use an ordinary one",
-            _ => return None,
-        };
-        Some(format!("line {number} {mistake}"))
-    })
-}
+/// Each tag that is added costs another pass over the file.
+const TAGS_MAX: usize = 8;
 
 impl Mapping {
     /// Applies the value of a `<<` key. In a list, earlier mappings override later ones.
@@ -75,7 +77,7 @@ impl<'de> Deserialize<'de> for Node {
     }
 }
 
-/// Unlike the library's own value type, accepts repeated keys.
+/// Unlike a ready-made value type, notices repeated keys.
 struct NodeVisitor;
 
 impl<'de> de::Visitor<'de> for NodeVisitor {
@@ -83,10 +85,6 @@ impl<'de> de::Visitor<'de> for NodeVisitor {
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a YAML value")
-    }
-
-    fn visit_none<E>(self) -> Result<Node, E> {
-        Ok(Node::Null)
     }
 
     fn visit_unit<E>(self) -> Result<Node, E> {
@@ -114,7 +112,7 @@ impl<'de> de::Visitor<'de> for NodeVisitor {
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Node, E> {
-        Ok(Node::Scalar(serde_yaml_ng::Number::from(value).to_string()))
+        Ok(Node::Scalar(format!("{value:?}")))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Node, E> {
@@ -136,16 +134,15 @@ impl<'de> de::Visitor<'de> for NodeVisitor {
                 mapping.merge::<A::Error>(value)?;
                 continue;
             }
+            // In JSON, a comment and the name on the next line form one key, which would be ignored.
+            if key.starts_with('/') && key.ends_with('"') {
+                return Err(de::Error::custom("a comment must begin with #"));
+            }
             if !written.insert(key.clone()) {
                 mapping.repeated.push(key.clone());
             }
             mapping.entries.insert(key, value);
         }
         Ok(Node::Mapping(mapping))
-    }
-
-    /// Reads a value with a tag such as `!secret`, and drops the tag.
-    fn visit_enum<A: de::EnumAccess<'de>>(self, tagged: A) -> Result<Node, A::Error> {
-        tagged.variant::<de::IgnoredAny>()?.1.newtype_variant()
     }
 }

@@ -181,6 +181,7 @@ pub const IGNORED_GATES: &[&str] = &[
     "SetMemberLocalAddr",
     "FastLeaseKeepAlive",
     "PriorityRequest",
+    "NonBlockingDefrag",
     "AllBeta",
 ];
 

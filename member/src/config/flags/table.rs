@@ -158,7 +158,7 @@ const STANDBY: &[Flag] = &[
     text("follow-key", "", "The private key of `--follow-cert`."),
     text("follow-user", "", "A user of the source that has the role `root`."),
     text("follow-password", "", "The password of `--follow-user`."),
-    text("follow-password-file", "", "A file with the password of `--follow-user`."),
+    text("follow-password-file", "", "A file whose first line is the password of `--follow-user`."),
 ];
 
 #[rustfmt::skip]

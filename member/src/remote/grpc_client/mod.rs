@@ -8,7 +8,6 @@
 //! - An endpoint that requires TLS never falls back to plaintext.
 //! - Passwords and tokens appear in no error and no debug output.
 
-mod endpoint;
 mod raw_codec;
 mod srv;
 mod ticket;
@@ -20,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+pub use api::endpoint::{Endpoint, InvalidEndpoint};
 use bytes::Bytes;
-pub use endpoint::{Endpoint, InvalidEndpoint};
 use http::uri::PathAndQuery;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};

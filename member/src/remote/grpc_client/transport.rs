@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use api::endpoint::Address;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -20,7 +21,6 @@ use tokio_rustls::TlsConnector;
 use tokio_util::io::InspectReader;
 use tonic::transport::Channel;
 
-use super::endpoint::Address;
 use super::{Endpoint, Options, root_cause};
 use crate::tls::client_config;
 
@@ -39,7 +39,10 @@ pub(super) async fn connect(
     let uses_tls = endpoint.uses_tls(options.tls.is_some());
     let tls = uses_tls.then(|| tls_for(endpoint, options)).transpose()?;
     let uri = |scheme: &str| {
-        let uri = format!("{scheme}://{}", endpoint.authority());
+        let uri = match &endpoint.address {
+            Address::Unix(_) => format!("{scheme}://localhost"),
+            tcp => format!("{scheme}://{tcp}"),
+        };
         uri.parse::<http::Uri>().map_err(|error| error.to_string())
     };
     let origin = uri(if uses_tls { "https" } else { "http" })?;

@@ -1,4 +1,6 @@
 //! Fetches a running cluster's member list, or a member's time of day, with `GET /members` on a peer URL.
+//! This is not left to `reqwest`, which hides a response that is not HTTP. Those bytes show an operator whether a
+//! wrong URL leads to a TLS port or to another program.
 //!
 //! Invariants:
 //! - The response is limited in size, and the exchange is limited in time.

@@ -1,15 +1,15 @@
 //! The JSON gateway: converts JSON requests to protobuf and protobuf responses to JSON, so that
 //! HTTP requests share the gRPC code path.
 //!
-//! Requests may spell a field as etcd declares it or in lowerCamelCase. Unknown fields and unknown
-//! enum names are ignored. Responses use the declared names, omit zero values, and write 64-bit
+//! Requests may spell a field as etcd declares it or in lowerCamelCase. etcd's services ignore unknown
+//! fields and unknown enum names, as etcd does. corestone's own refuse them, because a misspelled guard such
+//! as `if-absent` would otherwise be dropped. Responses use the declared names, omit zero values, and write 64-bit
 //! integers as strings and bytes as base64. The field tables in `schema.rs` are generated from
 //! `net/proto`.
 //!
 //! Source: the proto3 JSON mapping.
 
 mod command;
-mod near_miss;
 mod pieces;
 mod reader;
 mod request;

@@ -17,8 +17,8 @@ pub const DEPTH_MAX: usize = 400;
 /// A cursor in a JSON text.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
-    /// Whether a misspelled field is an error. See `near_miss.rs`.
-    pub refuses_near_misses: bool,
+    /// Whether an unknown field or enum name is an error.
+    pub refuses_unknown_names: bool,
     text: &'a [u8],
     at: usize,
 }
@@ -43,7 +43,7 @@ pub enum Token<'a> {
 impl<'a> Reader<'a> {
     /// Starts at the beginning of `text`.
     pub fn new(text: &'a [u8]) -> Reader<'a> {
-        Reader { refuses_near_misses: false, text, at: 0 }
+        Reader { refuses_unknown_names: false, text, at: 0 }
     }
 
     /// Bytes read so far.

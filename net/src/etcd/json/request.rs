@@ -6,7 +6,7 @@ use api::status::Status;
 
 use super::reader::{DEPTH_MAX, Reader, Token, too_deep};
 use super::schema::{CORESTONEPB_EXTENDEDOP, ETCDSERVERPB_REQUESTOP};
-use super::{Enum, Field, Kind, Message, base64, messages_of, near_miss};
+use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::writer;
 
@@ -40,7 +40,7 @@ pub fn next_request(
         return Err(status::GATEWAY_NOT_FOUND);
     };
     let mut reader = Reader::new(body);
-    reader.refuses_near_misses = method.service().starts_with("corestonepb.");
+    reader.refuses_unknown_names = method.service().starts_with("corestonepb.");
     if reader.is_at_end() {
         return Ok(None);
     }
@@ -63,8 +63,6 @@ fn read_object(
         return Ok(());
     }
     let mut seen = 0_u64;
-    // The fields that unknown names seem to mean, each with the start of the first such name.
-    let mut meant: Vec<(usize, usize)> = Vec::new();
     loop {
         let name_start = reader.token_start();
         let name = reader.string()?;
@@ -76,36 +74,27 @@ fn read_object(
             && CORESTONEPB_EXTENDEDOP.fields.iter().any(is_named)
         {
             return Err(MISPLACED_OP);
+        } else if reader.refuses_unknown_names {
+            let names = Vec::from_iter(schema.fields.iter().map(|field| field.name));
+            let text = format!("this field is unknown; the fields here are {names:?}");
+            return Err(reader.error_at(name_start, &text));
         }
         reader.expect(b':')?;
         let start = reader.token_start();
         let token = reader.token()?;
         match (found, token) {
             (_, Token::Null) => {}
-            (None, token) => {
-                if reader.refuses_near_misses
-                    && let Some(position) = near_miss::field_meant_by(&name, schema)
-                    && meant.iter().all(|(other, _)| *other != position)
-                {
-                    meant.push((position, name_start));
-                }
-                reader.skip_rest(token, depth_left)?;
-            }
+            (None, token) => reader.skip_rest(token, depth_left)?,
             (Some(position), token) => {
                 seen |= 1 << position;
                 read_field(reader, &schema.fields[position], token, start, out, depth_left)?;
             }
         }
         if reader.take(b'}') {
-            break;
+            return Ok(());
         }
         reader.expect(b',')?;
     }
-    let absent = meant.into_iter().find(|(position, _)| seen >> position & 1 == 0);
-    absent.map_or(Ok(()), |(position, name_start)| {
-        let name = schema.fields[position].name;
-        Err(reader.error_at(name_start, &format!("this field is unknown; write it as {name:?}")))
-    })
 }
 
 /// Refuses a duplicate field, and a second field of the same oneof.
@@ -195,8 +184,7 @@ fn read_value(
             return Ok(());
         }
         (Kind::Enum(names), Token::String(name)) => match number_of(names, &name) {
-            // etcd ignores unknown enum names.
-            None => return Ok(()),
+            None if !reader.refuses_unknown_names => return Ok(()),
             number => number,
         },
         (Kind::Bool, Token::Bool(flag)) => Some(u64::from(flag)),
@@ -301,4 +289,28 @@ fn invalid_value(reader: &Reader<'_>, field: &Field, start: usize) -> Status {
 fn unexpected_token(reader: &Reader<'_>, start: usize) -> Status {
     let raw = reader.raw_since(start);
     reader.syntax_error_at(start, &format!("unexpected token {raw}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(path: &str, body: &str) -> Option<String> {
+        let method = Method::from_path(path.as_bytes()).unwrap();
+        next_request(method, body.as_bytes(), &mut Vec::new()).err().map(|it| it.to_string())
+    }
+
+    #[test]
+    fn only_corestones_own_services_refuse_unknown_names() {
+        for (body, part) in [
+            (r#"{"compares": []}"#, r#"the fields here are ["compare", "#),
+            (r#"{"compare": [], "comment": null}"#, "(line 1:17): this field is unknown"),
+            (r#"{"compare": [{"mod-revision": 5}]}"#, r#""mod_revision""#),
+            (r#"{"compare": [{"result": "GREATER_THAN"}]}"#, "invalid value for enum field result"),
+        ] {
+            let text = refusal("/corestonepb.Coordination/Txn", body).unwrap();
+            assert!(text.contains(part), "{text}");
+            assert_eq!(refusal("/etcdserverpb.KV/Txn", body), None, "{body}");
+        }
+    }
 }

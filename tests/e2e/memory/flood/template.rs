@@ -9,7 +9,8 @@
 //! | `"LEASE"` | The connection's lease |
 //! | `"URLS"` | The member's own peer URL, repeated according to the size |
 //!
-//! A request without `"*"` gets an unknown field of an eighth of the size.
+//! A request without `"*"` gets an unknown field of an eighth of the size, or as much white space
+//! where such a field is refused.
 
 use std::sync::LazyLock;
 
@@ -54,7 +55,13 @@ impl Template {
         let copies = if matches!(method, Method::Lock | Method::Campaign) { 4 } else { 1 };
         let mut fields =
             encoder.fields(&schema, request, filling.size_bytes / copies / texts.max(1));
-        if texts == 0 {
+        if texts == 0 && is_json && method.service().starts_with("corestonepb.") {
+            return encoder.join(
+                &format!("{{{}", " ".repeat(filling.size_bytes / 8)),
+                &fields,
+                "}",
+            );
+        } else if texts == 0 {
             fields.push(encoder.field("unknown", 999, encoder.text(filling.size_bytes / 8)));
         }
         encoder.join("{", &fields, "}")

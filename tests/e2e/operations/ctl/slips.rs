@@ -24,7 +24,7 @@ fn only_etcdctl_sets_an_empty_password() {
     assert_eq!(ctl.ok("user list"), "anna\n");
     std::fs::write(&file, "\n").unwrap();
     let create = format!("keyspace create orders --root-password-file={}", file.path().display());
-    ctl.run(&create).fails_with("must have 1 to 72 bytes");
+    ctl.run(&create).fails_with("its first line is empty");
 
     ctl.ok("user add bob --no-password");
     etcdctl.ok("user add carl --interactive=false < \n");

@@ -12,7 +12,8 @@ use crate::x509::{self, ED25519, FUTURE, PAST, der, extension, sequence};
 
 pub fn run(data: &[u8]) -> bool {
     let serials = revoked_serials(data);
-    if !String::from_utf8_lossy(data).contains("-----BEGIN") {
+    // A section of PEM has twenty dashes.
+    if data.iter().filter(|byte| **byte == b'-').count() < 20 {
         assert_eq!(serials, revoked_serials(&pem(data)));
     }
     serials.is_some_and(|serials| !serials.is_empty())

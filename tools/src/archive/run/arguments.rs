@@ -70,7 +70,7 @@ impl RunArguments {
 }
 
 fn period(text: &str) -> Result<Duration, String> {
-    let period = humantime::parse_duration(text).ok().filter(|period| !period.is_zero());
+    let period = member::config::duration::parse(text).ok().filter(|period| !period.is_zero());
     period.ok_or_else(|| "give a positive duration, such as 30s, 1h30m or 7d".to_owned())
 }
 
@@ -95,7 +95,7 @@ fn named_endpoint(text: &str) -> Result<(String, Endpoint), String> {
 /// Reads the file of `--keyspace-users`. An error never quotes it.
 pub(super) fn read_users(path: &Path) -> Result<BTreeMap<String, Credentials>, ArchiveError> {
     let unusable = |cause: String| failed(format_args!("cannot use {}", path.display()), cause);
-    let text = member::base::text_file::read(path).map_err(|error| unusable(error.to_string()))?;
+    let text = member::base::input::read_text(path).map_err(|error| unusable(error.to_string()))?;
     parse_users(&text).map_err(|line| unusable(format!("line {line} is not NAME=USER:PASSWORD")))
 }
 
@@ -109,7 +109,7 @@ fn parse_users(text: &str) -> Result<BTreeMap<String, Credentials>, usize> {
         Some((keyspace_name(keyspace.trim()).ok()?, credentials))
     };
     let lines = text.lines().zip(1..);
-    let lines = lines.filter(|(line, _)| !line.trim().is_empty() && !line.starts_with('#'));
+    let lines = lines.filter(|(line, _)| !line.trim().is_empty() && !line.trim().starts_with('#'));
     lines.map(|(line, number)| parse(line).ok_or(number)).collect()
 }
 

@@ -8,7 +8,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, Response, StatusCode};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use shard::metrics::begin_family;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -134,13 +139,10 @@ impl Metrics {
         let (groups, now_us) = (self.groups(), uptime_us());
         let begin = |text: &mut String, name: &str, help: &str| {
             let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-            writeln!(
-                text,
-                "# HELP corestone_backup_{name} {help}\n# TYPE corestone_backup_{name} {kind}"
-            )
+            begin_family(text, &format!("corestone_backup_{name}"), kind, help);
         };
         for (name, help, value_of) in FAMILIES {
-            begin(text, name, help)?;
+            begin(text, name, help);
             for (Group { keyspace, shard, .. }, metrics) in groups.iter() {
                 let labels = format!("keyspace=\"{keyspace}\",shard=\"{shard}\"");
                 writeln!(
@@ -151,7 +153,7 @@ impl Metrics {
             }
         }
         let (name, age) = ("keyspace_list_age_seconds", seconds(now_us - self.listed_at_us.get()));
-        begin(text, name, "The time since the cluster's keyspaces were last known.")?;
+        begin(text, name, "The time since the cluster's keyspaces were last known.");
         writeln!(text, "corestone_backup_{name} {age}")
     }
 }
@@ -172,25 +174,17 @@ pub(super) async fn serve(listener: TcpListener, context: Arc<Context>) {
     }
 }
 
-async fn respond(mut socket: TcpStream, context: Arc<Context>) -> Option<()> {
-    let (mut bytes, mut size) = (vec![0; REQUEST_SIZE_BYTES_MAX], 0);
-    let is_known = loop {
-        size += socket.read(&mut bytes[size..]).await.ok().filter(|count| 0 < *count)?;
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut request = httparse::Request::new(&mut headers);
-        if request.parse(&bytes[..size]).ok()?.is_complete() {
-            break request.method? == "GET" && request.path?.split('?').next()? == "/metrics";
-        }
-    };
-    let mut body = String::new();
-    let status = match is_known {
-        true => context.metrics.write(&mut body).ok().map(|()| "200 OK")?,
-        false => "404 Not Found",
-    };
-    let response = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\n\
-         Connection: close\r\n\r\n{body}",
-        body.len()
-    );
-    socket.write_all(response.as_bytes()).await.ok()
+async fn respond(socket: TcpStream, context: Arc<Context>) -> hyper::Result<()> {
+    let service = service_fn(|request: Request<_>| {
+        let mut text = String::new();
+        let is_known = request.method() == Method::GET && request.uri().path() == "/metrics";
+        let is_written = is_known && context.metrics.write(&mut text).is_ok();
+        let status = if is_written { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let head =
+            Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4");
+        std::future::ready(head.body(text))
+    });
+    let mut server = http1::Builder::new();
+    server.keep_alive(false).half_close(true).max_buf_size(REQUEST_SIZE_BYTES_MAX);
+    server.serve_connection(TokioIo::new(socket), service).await
 }

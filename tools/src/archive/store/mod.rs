@@ -6,6 +6,7 @@
 //! - A write that lacks space fails with [`ArchiveError::Full`]. Reading and removing need none.
 //! - No error contains a credential.
 
+mod credentials;
 mod directory;
 #[cfg(test)]
 mod directory_test;

@@ -7,15 +7,15 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 
+use super::credentials;
 use super::explanation::{SECRET_VARIABLES, describe};
 use super::transport::Connector;
 use crate::archive::error::{ArchiveError, failed};
 
 /// Their values become part of a request's headers.
 const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-/// AWS's own tools obey it, and `object_store` does not.
-const METADATA_SWITCH: &str = "AWS_EC2_METADATA_DISABLED";
-/// Likewise. `when_required` is for a server that does not know S3's checksum headers.
+/// AWS's own tools obey it, and `object_store` does not. `when_required` is for a server that does not know
+/// S3's checksum headers.
 const CHECKSUM_SWITCH: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
 /// How long after its start a failed request may be repeated, which it is with the same signature.
 const SIGNATURE_LIFE: Duration = Duration::from_secs(15 * 60);
@@ -39,7 +39,10 @@ pub(super) fn open(location: &str) -> Result<PrefixStore<AmazonS3>, ArchiveError
             )));
         }
     }
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let mut builder =
+        credentials::builder(variables).map_err(ArchiveError::Refused)?.with_bucket_name(bucket);
     let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     if let Some(endpoint) = keys.iter().find_map(|key| builder.get_config_value(key)) {
         let url = endpoint.parse::<http::Uri>().ok().filter(|_| !endpoint.contains('@'));
@@ -52,13 +55,6 @@ pub(super) fn open(location: &str) -> Result<PrefixStore<AmazonS3>, ArchiveError
                 ));
             }
         };
-    }
-    let is_disabled = |value: String| value.eq_ignore_ascii_case("true");
-    if std::env::var(METADATA_SWITCH).is_ok_and(is_disabled) && uses_instance_metadata(&builder) {
-        return Err(refused(&format!(
-            "there are no credentials for S3, and {METADATA_SWITCH} forbids the instance's; set \
-             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-        )));
     }
     Ok(PrefixStore::new(connect(builder)?, prefix))
 }
@@ -75,16 +71,4 @@ pub(super) fn connect(mut builder: AmazonS3Builder) -> Result<AmazonS3, ArchiveE
     let retry = RetryConfig { max_retries: 3, retry_timeout: SIGNATURE_LIFE, ..Default::default() };
     let bucket = builder.with_retry(retry).with_http_connector(Connector).build();
     bucket.map_err(|error| failed("cannot use S3", describe(&error)))
-}
-
-/// Whether the instance metadata service is the only source of credentials that is left.
-fn uses_instance_metadata(builder: &AmazonS3Builder) -> bool {
-    use AmazonS3ConfigKey as Key;
-    let sources: [&[Key]; 4] = [
-        &[Key::AccessKeyId],
-        &[Key::WebIdentityTokenFile, Key::RoleArn],
-        &[Key::ContainerCredentialsRelativeUri],
-        &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
-    ];
-    !sources.iter().any(|keys| keys.iter().all(|key| builder.get_config_value(key).is_some()))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
+use member::config::duration;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
@@ -51,7 +52,7 @@ impl Client {
             ["1", "true", "on", "yes", "y"].contains(&value.as_str())
         };
         let duration = |key: Key| {
-            humantime::parse_duration(&value(key).unwrap_or_default()).map_err(|_| {
+            duration::parse(&value(key).unwrap_or_default()).map_err(|_| {
                 format!("AWS_{} must be a duration such as 30s", key.as_ref().to_uppercase())
             })
         };
@@ -131,7 +132,7 @@ fn limited(body: Body, limit: Duration) -> HttpResponseBody {
 }
 
 fn stalled(kind: HttpErrorKind, limit: Duration) -> HttpError {
-    let text = format!("timed out after {} without progress", humantime::format_duration(limit));
+    let text = format!("timed out after {limit:?} without progress");
     HttpError::new_boxed(kind, text.into())
 }
 

@@ -11,9 +11,10 @@ use shard::summary::verdict::{judge, name_of};
 
 use super::client::AdminClient;
 use super::exactly;
-use super::others::{Others, listed, note, survey};
+use super::others::{Others, listed, survey};
 use super::shards::{Shards, in_shard};
 use crate::common::failure::{Cause, EXIT_ERROR, Failure};
+use crate::common::terminal::note;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::json::is_zero_unsigned;
 use crate::ctl::printer::Format::{Fields, Json, Protobuf, Simple};

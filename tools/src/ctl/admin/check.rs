@@ -18,7 +18,6 @@ use super::client::AdminClient;
 use super::others::{listed, survey};
 use super::refuse;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
-use crate::ctl::arguments::go_duration;
 use crate::ctl::connection::{with_endpoint, without_keyspace};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::membership::addition::{warn_of_shared_names, warn_of_unlisted_urls};
@@ -36,7 +35,7 @@ pub(in crate::ctl) struct CheckArguments {
     #[arg(long, value_name = "NAME|ID")]
     stop: Option<String>,
     /// Repeat the check until it passes, for at most this long [without a value: 10m]
-    #[arg(long, value_name = "TIME", value_parser = go_duration)]
+    #[arg(long, value_name = "TIME", value_parser = member::config::duration::parse)]
     #[arg(num_args = 0..=1, default_missing_value = "10m")]
     wait: Option<Duration>,
 }

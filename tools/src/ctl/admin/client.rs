@@ -19,12 +19,11 @@ use prost::Message;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use super::others::note;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
+use crate::common::terminal::note;
 use crate::ctl::connection::with_endpoint;
 use crate::ctl::grpc;
 use crate::ctl::options::{CtlOptions, names_other};
-use crate::ctl::target::PORT_DEFAULT;
 
 /// A connection to one member, logged in if there are credentials.
 pub(in crate::ctl) struct AdminClient {
@@ -235,13 +234,9 @@ async fn open(endpoint: &Endpoint, options: &CtlOptions) -> Result<Connection, S
     }
 }
 
-/// Parses an endpoint, with the binary client's default port and its `tcp` scheme.
 pub(in crate::ctl) fn parse(text: impl AsRef<str>) -> Result<Endpoint, Failure> {
     let text = text.as_ref();
-    let url = text.strip_prefix("tcp://").map_or(text.to_owned(), |rest| format!("http://{rest}"));
-    let url = url.strip_suffix('/').unwrap_or(&url);
-    let endpoint = url.parse().or_else(|_| format!("{url}:{PORT_DEFAULT}").parse());
-    endpoint.map_err(|_| Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid endpoint {text:?}")))
+    text.parse().map_err(|_| Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid endpoint {text:?}")))
 }
 
 /// Gives up on a call after `limit`, with etcdctl's message.

@@ -8,10 +8,11 @@ use net::etcd::proto::etcdserverpb::{DefragmentRequest, MemberListRequest, Membe
 
 use super::client::AdminClient;
 use super::done::Done;
-use super::others::{note_left_out, say};
+use super::others::note_left_out;
 use super::shards::Shards;
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::security::enable_tls_for_https;
+use crate::common::terminal::say;
 use crate::ctl::connection::{shards_of, with_endpoint, with_shard};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::options::CtlOptions;
@@ -51,7 +52,7 @@ pub(super) async fn run(arguments: &DefragArguments, ctl: &Invocation) -> Result
         match done {
             Ok(_) => printer.show(&format!("Finished defragmenting {member}"))?,
             Err(Failure { code: EXIT_ERROR, message, .. }) => {
-                say(&format!("Failed to defragment {member}. ({message})"));
+                say(format!("Failed to defragment {member}. ({message})"));
                 outcome = Err(Failure::new(EXIT_ERROR, "failed to defragment some endpoints"));
             }
             Err(failure) => return Err(failure),

@@ -13,7 +13,7 @@ use crate::ctl::printer::Output;
 
 /// A response, and its line in the `simple` format.
 pub(super) const DONE: &Output<(Done, Vec<u8>)> = &[
-    (Simple, |out, (_, line)| out.line(line)),
+    (Simple, |out, (_, line)| out.raw_line(line)),
     (Json, |out, (done, _)| out.grpc_json_header(done.header)),
     (Fields, |out, (done, _)| out.grpc_header_fields(done.header)),
     (Protobuf, |out, (done, _)| out.protobuf(done)),

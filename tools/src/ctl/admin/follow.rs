@@ -10,9 +10,10 @@ use net::etcd::proto::corestonepb::{
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
-use super::others::{listed, note};
+use super::others::listed;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
-use crate::ctl::arguments::{go_bool, go_duration};
+use crate::common::terminal::note;
+use crate::ctl::arguments::go_bool;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::output::Text;
 use crate::ctl::printer::Format::{Json, Simple};
@@ -45,7 +46,7 @@ pub(in crate::ctl) enum FollowCommand {
         #[arg(long)]
         leave_keyspaces: bool,
         /// How long to wait for the source to stop changing, and for the standby to catch up
-        #[arg(long, default_value = "5s", value_parser = go_duration, conflicts_with = "force")]
+        #[arg(long, default_value = "5s", value_parser = member::config::duration::parse, conflicts_with = "force")]
         wait: Duration,
         /// Do not wait for the source, which is gone or has another history; writes that the standby lacks are lost
         #[arg(long)]

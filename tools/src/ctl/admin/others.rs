@@ -4,9 +4,7 @@
 //! whether clients may use a member must not give it up because of one tenant.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
 
-use member::base::secrets::redact;
 use member::files::data_directory::DEFAULT_KEYSPACE;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary, SummaryRequest, SummaryResponse};
@@ -14,6 +12,7 @@ use shard::summary::verdict::{name_of, trouble_of};
 
 use super::client::AdminClient;
 use crate::common::failure::Failure;
+use crate::common::terminal::{note, warn};
 use crate::ctl::connection::without_keyspace;
 use crate::ctl::options::CtlOptions;
 
@@ -113,17 +112,4 @@ pub(in crate::ctl) fn listed(mut items: impl Iterator<Item = String>) -> Option<
         Some(items.count()).filter(|rest| 0 < *rest).map(|rest| format!("and {rest} more")),
     );
     (!shown.is_empty()).then(|| shown.join(", "))
-}
-
-pub(in crate::ctl) fn note(text: &str) {
-    say(&format!("Note: {text}"));
-}
-
-pub(in crate::ctl) fn warn(text: &str) {
-    say(&format!("Warning: {text}"));
-}
-
-pub(in crate::ctl) fn say(line: &str) {
-    // The command's result stands even if this cannot be written.
-    let _ = writeln!(io::stderr(), "{}", redact(line));
 }

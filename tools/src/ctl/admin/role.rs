@@ -193,7 +193,7 @@ impl RangeFlags {
 }
 
 const LIST: &Output<AuthRoleListResponse> = &[
-    (Simple, |out, list| list.roles.iter().for_each(|name| out.line(name))),
+    (Simple, |out, list| out.rows(list.roles.iter().map(|name| vec![name.clone()]))),
     (Json, |out, list| out.grpc_json(list.header, "roles", &list.roles)),
     (Fields, |out, list| {
         out.grpc_header_fields(list.header);
@@ -248,7 +248,7 @@ fn show_simple(out: &mut Text, name: &str, role: &AuthRoleGetResponse) {
             if !key.is_empty() && prefix_end(key) == range_end[..] {
                 line.extend([b" (prefix ", &key[..], b")"].concat());
             }
-            out.line(line);
+            out.raw_line(line);
         }
     }
 }

@@ -20,12 +20,13 @@ use clap::Subcommand;
 use keyspace::{NO_QUORUM, Saved, Selected};
 
 use super::client::within;
-use super::others::{self, note, warn};
+use super::others;
 use super::{exactly, refuse};
 use crate::common::directions::is_archive;
 use crate::common::failure::{Cause, EXIT_INTERRUPTED, Failure};
 use crate::common::part_file::PartFile;
 use crate::common::signals::StopSignals;
+use crate::common::terminal::{note, warn};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::local::Replaced;
 use crate::ctl::options::{CtlOptions, names_other};

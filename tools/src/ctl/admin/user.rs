@@ -181,7 +181,7 @@ const USER: &Output<NamedUser> = &[
 ];
 
 const LIST: &Output<AuthUserListResponse> = &[
-    (Simple, |out, list| list.users.iter().for_each(|name| out.line(name))),
+    (Simple, |out, list| out.rows(list.users.iter().map(|name| vec![name.clone()]))),
     (Json, |out, list| out.grpc_json(list.header, "users", &list.users)),
     (Protobuf, Text::protobuf),
 ];

@@ -5,7 +5,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -24,6 +24,7 @@ use super::descendants::{Descendants, GRACE, Kinship};
 use super::orders::{Channel, Limits, Order, Report, Start, name_survivors, now};
 use super::supervisor::WORD;
 use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::terminal::warn;
 
 /// etcdctl's exit code when a signal ended the program.
 const EXIT_SIGNALLED: u8 = 255;
@@ -141,10 +142,6 @@ const CUT_SHORT: &str = "session expired: its lease was not renewed in time, or 
                          command was ended; start it again, with a longer --ttl if it must outlast such an outage";
 const SUPERVISOR_DIED: &str =
     "the command's supervisor has died, so the command was ended; start it again";
-
-pub(super) fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "Warning: {text}");
-}
 
 fn start_supervisor(program: &Program<'_>) -> io::Result<(Child, Channel)> {
     // Unlike the file's own path, this one outlasts an upgrade.

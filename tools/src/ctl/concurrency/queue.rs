@@ -11,9 +11,10 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use clap::Subcommand;
 use corestone_client::{Computed, Error, Job, Retries};
 
-use super::child::{self, Ended, Program, warn};
+use super::child::{self, Ended, Program};
 use super::{Participant, connect, failed_jobs, failure_of};
 use crate::common::failure::Failure;
+use crate::common::terminal::warn;
 use crate::ctl::arguments::positive_seconds;
 use crate::ctl::computed;
 use crate::ctl::invocation::Invocation;

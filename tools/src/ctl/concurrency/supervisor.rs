@@ -26,6 +26,7 @@ use tokio::time::sleep;
 use super::descendants::{Descendants, GRACE, Kinship};
 use super::orders::{Channel, Limits, Order, Report, Start, name_survivors, now};
 use crate::common::signals::StopSignals;
+use crate::common::terminal::report_error;
 
 /// The first argument of a supervisor. The program and its arguments follow.
 pub const WORD: &str = "ctl-supervisor";
@@ -36,7 +37,7 @@ pub fn run(words: impl Iterator<Item = OsString>) -> ExitCode {
     match runtime.and_then(|runtime| runtime.block_on(serve(words))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "Error: {error}");
+            report_error(error);
             ExitCode::FAILURE
         }
     }

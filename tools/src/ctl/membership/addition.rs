@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use corestone_client::{ClusterMember, MemberAdded, Response, ResponseHeader};
-use member::base::safe_text::{escaped_controls, shell_word};
+use member::base::safe_text::{escaped_controls, is_control, shell_word};
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{JoinRequest, MemberSummary, SummaryRequest, SummaryResponse};
 use net::etcd::proto::etcdserverpb::MemberAddResponse;
@@ -16,9 +16,9 @@ use shard::call::CLUSTER_VERSION_TOO_OLD;
 
 use super::split;
 use crate::common::failure::{Cause, EXIT_BAD_ARGUMENTS, Failure};
+use crate::common::terminal::{note, warn};
 use crate::ctl::adapter::convert;
 use crate::ctl::admin::client::{AdminClient, LACKS_COMMAND};
-use crate::ctl::admin::others::{note, warn};
 use crate::ctl::connection::{connect, without_keyspace};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::options::CtlOptions;
@@ -150,7 +150,11 @@ fn environment((id, name): (u64, &str), peer_urls: &str, members: &[ClusterMembe
         };
         cluster.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
-    let quoted = |text: &str| quote(text.as_bytes());
+    // Launchers expect etcdctl's double quotes. Within those, a shell would expand `$` and keep the escapes.
+    let is_special = |character| matches!(character, '$' | '`' | '!') || is_control(character);
+    let quoted = |text: &str| {
+        if text.contains(is_special) { shell_word(text) } else { quote(text.as_bytes()) }
+    };
     [
         String::new(),
         format!("ETCD_NAME={}", quoted(name)),

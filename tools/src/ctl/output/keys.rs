@@ -115,7 +115,7 @@ pub(in crate::ctl) fn simple_op(out: &mut Text, op: &ResponseOp) {
 fn simple_kvs<'a>(out: &mut Text, kvs: impl Iterator<Item = KeyValue<'a>>) {
     let style = out.style;
     for bytes in kvs.flat_map(|kv| [kv.key, kv.value].into_iter().skip(style.values_only.into())) {
-        if style.hex { out.line(style.key_text(bytes)) } else { out.line(bytes) }
+        if style.hex { out.line(style.key_text(bytes)) } else { out.raw_line(bytes) }
     }
 }
 

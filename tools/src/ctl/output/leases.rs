@@ -39,9 +39,9 @@ pub(in crate::ctl) const TIME_TO_LIVE: &Output<(LeaseTimeToLive, bool)> = &[
         match (granted_ttl_s, ttl_s) {
             (0, -1) => out.line(format!("lease {id:016x} already expired")),
             _ if !has_keys => out.line(line),
-            _ => {
-                out.line([line.as_bytes(), b", attached keys([", &keys.join(&b' '), b"])"].concat())
-            }
+            _ => out.raw_line(
+                [line.as_bytes(), b", attached keys([", &keys.join(&b' '), b"])"].concat(),
+            ),
         }
     }),
     (Json, |out, (lease, _)| {

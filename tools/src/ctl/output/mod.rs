@@ -9,7 +9,7 @@ pub(super) mod members;
 use std::fmt::Display;
 
 use corestone_client::ResponseHeader;
-use member::base::safe_text::{escaped, escaped_json};
+use member::base::safe_text::{escaped, escaped_controls, for_terminal};
 use net::etcd::encode::{Ids, Responder, encode_message};
 use net::etcd::proto::etcdserverpb as pb;
 use serde::Serialize;
@@ -54,18 +54,24 @@ pub(super) struct Text {
 }
 
 impl Text {
-    pub fn line(&mut self, line: impl AsRef<[u8]>) {
+    /// Adds text, which may hold names that other users have chosen.
+    pub fn line(&mut self, line: impl AsRef<str>) {
+        self.raw_line(for_terminal(line.as_ref()).as_bytes());
+    }
+
+    /// Adds bytes that a script needs unchanged, such as keys and values.
+    pub fn raw_line(&mut self, line: impl AsRef<[u8]>) {
         self.bytes.extend_from_slice(line.as_ref());
         self.bytes.push(b'\n');
     }
 
     pub fn table(&mut self, columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) {
-        draw_table(&mut self.bytes, columns, &Vec::from_iter(rows)).expect("a Vec takes any write");
+        self.line(draw_table(columns, rows));
     }
 
     /// A table's rows in the `simple` format.
     pub fn rows(&mut self, rows: impl IntoIterator<Item = Vec<String>>) {
-        rows.into_iter().for_each(|row| self.line(row.join(", ")));
+        rows.into_iter().for_each(|row| self.line(escaped_controls(&row.join(", "))));
     }
 
     pub fn json(&mut self, value: &impl Serialize) {
@@ -161,7 +167,7 @@ impl Text {
 }
 
 fn json_text(value: &impl Serialize) -> String {
-    escaped_json(serde_json::to_string(value).expect("all maps have text as their keys"))
+    serde_json::to_string(value).expect("all maps have text as their keys")
 }
 
 pub(super) fn header_of(header: Option<pb::ResponseHeader>) -> ResponseHeader {

@@ -18,9 +18,10 @@ use super::{Restore, configure, failure};
 use crate::common::directions::{Kind, misplaced};
 use crate::common::failure::Failure;
 use crate::common::signals::StopSignals;
+use crate::common::terminal::{note, say, warn};
 use crate::common::{shards, whole_backup};
 use crate::ctl::admin::client::AdminClient;
-use crate::ctl::admin::others::{listed, note, say, warn};
+use crate::ctl::admin::others::listed;
 use crate::ctl::connection::connect;
 use crate::ctl::keyspace_status;
 
@@ -74,7 +75,7 @@ pub(in crate::ctl) async fn run(
             restored = Box::pin(one) => restored,
         };
         if let Err(Failure { message, .. }) = restored {
-            say(&format!("Error: keyspace {name}: {message}"));
+            say(format!("Error: keyspace {name}: {message}"));
             failed.push(name.clone());
         }
     }

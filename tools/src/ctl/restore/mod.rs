@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::admin::client::AdminClient;
-use super::admin::others::{listed, note, warn};
+use super::admin::others::listed;
 use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
 use super::keyspace_status;
@@ -42,6 +42,7 @@ use crate::common::batches::{KeyspaceBackup, ShardBatch};
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::root_password::INHERITED;
 use crate::common::signals::StopSignals;
+use crate::common::terminal::{note, warn};
 
 /// A batch is repeated for this many command timeouts, which outlasts the restart of a member.
 const TIMEOUTS_PER_BATCH: u32 = 6;

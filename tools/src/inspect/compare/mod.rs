@@ -101,10 +101,7 @@ fn show(
 ) -> io::Result<()> {
     let names = members.iter().map(|member| member.name.as_str());
     let columns: Vec<&str> = ["KEYSPACE"].into_iter().chain(names).chain(["KEEP"]).collect();
-    let rows: Vec<_> = choice.rows.iter().map(|row| cells(members, row)).collect();
-    let mut table = Vec::new();
-    draw_table(&mut table, &columns, &rows)?;
-    out.write_all(&table)?;
+    writeln!(out, "{}", draw_table(&columns, choice.rows.iter().map(|row| cells(members, row))))?;
     let Report { name, data_dir, .. } = choice.base;
     match choice.is_rebuilt {
         true => writeln!(out, "\nRebuild {name} ({data_dir}): damage prevents forcing it.")?,

@@ -3,12 +3,11 @@
 //!
 //! Invariant: a report holds no keys, values, users or password hashes.
 
-use std::fs::File;
-use std::io::{BufReader, Read};
 use std::path::Path;
 
 use api::keyspace::{KeyspaceKind, KeyspaceOptions, Retention, is_valid_name};
 use engine::engine::Engine;
+use member::base::input::read_text;
 use member::files::data_directory::{IDENTITY_NAME, read_identity};
 use member::files::reading::ReadError;
 use member::files::reading::page_reader::{CopiedPages, PageReader, Slot};
@@ -20,8 +19,6 @@ use crate::inspect::page_walk::walk;
 use crate::inspect::{Inventory, lock_stopped};
 
 const FORMAT: u64 = 1;
-/// Only this much of a report is read. One of 2,048 groups has about 1 MiB.
-const SIZE_BYTES_MAX: u64 = 16 << 20;
 
 /// One member.
 #[derive(Debug, Serialize, Deserialize)]
@@ -110,8 +107,8 @@ impl Report {
         if path.is_dir() {
             return Report::of_directory(path, None);
         }
-        let file = File::open(path).map_err(|error| ReadError::Unreadable(path.into(), error))?;
-        let report = serde_json::from_reader(BufReader::new(file.take(SIZE_BYTES_MAX))).ok();
+        let text = read_text(path).map_err(|error| ReadError::Unreadable(path.into(), error))?;
+        let report = serde_json::from_str(&text).ok();
         let is_valid = |report: &Report| {
             report.format == FORMAT
                 && report.groups.first().is_some_and(|it| it.kind == Kind::Default)

@@ -39,6 +39,7 @@ use source::Checkpoints;
 
 use crate::common::label::Label;
 use crate::common::shards::{Manifest, PartDirectory};
+use crate::common::terminal::{Terminal, report_error};
 use crate::inspect::{Group, Inventory, lock_stopped};
 
 /// Exit code: the backup was written, but data is missing from it.
@@ -124,13 +125,12 @@ impl WorkingStore for NewStore {
 
 /// Runs the command and prints its report.
 pub(super) fn run(arguments: &SalvageArguments) -> ExitCode {
-    // If the output cannot be written, the exit code still reports the outcome.
     match salvage(arguments) {
         Ok(reports) => {
             ExitCode::from(if reports.iter().any(Report::has_losses) { EXIT_LOSSES } else { 0 })
         }
         Err(error) => {
-            let _ = writeln!(io::stderr(), "Error: {error}");
+            report_error(error);
             ExitCode::from(EXIT_NO_BACKUP)
         }
     }
@@ -147,9 +147,10 @@ fn salvage(arguments: &SalvageArguments) -> Result<Vec<Report>, SnapshotError> {
         _ => salvage_shards(&groups, &output),
     };
     // If the output cannot be written, the exit code still reports the outcome.
-    let _ = reports.iter().flatten().try_for_each(|report| write!(io::stdout(), "{report}"));
+    let _ =
+        reports.iter().flatten().try_for_each(|report| write!(Terminal(io::stdout()), "{report}"));
     if arguments.keyspace.is_none() {
-        let _ = name_others(&inventory, arguments, &mut io::stderr());
+        let _ = name_others(&inventory, arguments, &mut Terminal(io::stderr()));
     }
     reports
 }

@@ -219,7 +219,7 @@ fn read<T>(
     parse: impl FnOnce(&[u8]) -> Result<T, String>,
 ) -> Result<Option<T>, ConfigError> {
     let Some(path) = path else { return Ok(None) };
-    let file = std::fs::read(path).map_err(|error| error.to_string());
+    let file = crate::base::input::read_key_file(path).map_err(|error| error.to_string());
     file.and_then(|file| parse(&file)).map(Some).map_err(|reason| {
         let text = format!("--auth-token: the {option} file cannot be used for tokens: {reason}");
         ConfigError::Invalid(text)

@@ -14,9 +14,10 @@ use super::keyspace::Selected;
 use super::{failure, unwritable};
 use crate::common::failure::Failure;
 use crate::common::saved_settings::SavedSettings;
+use crate::common::terminal::say;
 use crate::common::whole_backup::{WholeDirectory, is_name};
 use crate::ctl::admin::client::AdminClient;
-use crate::ctl::admin::others::{Others, listed, say};
+use crate::ctl::admin::others::{Others, listed};
 use crate::ctl::connection::{connect, with_endpoint, with_keyspace, without_keyspace};
 use crate::ctl::options::CtlOptions;
 
@@ -62,7 +63,7 @@ pub(super) async fn save(
             }
             Err(Failure { message, .. }) => vec![format!("was not saved: {message}")],
         };
-        problems.iter().for_each(|problem| say(&format!("Error: keyspace {name} {problem}")));
+        problems.iter().for_each(|problem| say(format!("Error: keyspace {name} {problem}")));
         incomplete.extend((!problems.is_empty()).then_some(name));
     }
     whole.commit().map_err(|error| unwritable(path, &error))?;

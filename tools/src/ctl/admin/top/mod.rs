@@ -28,7 +28,6 @@ use super::others::note_left_out;
 use super::shards::Shards;
 use crate::common::failure::Failure;
 use crate::common::security::enable_tls_for_https;
-use crate::ctl::arguments::go_duration;
 use crate::ctl::connection::{shards_of, with_endpoint, with_shard};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::options::CtlOptions;
@@ -66,7 +65,7 @@ pub(in crate::ctl) struct TopArguments {
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=10))]
     seconds: u32,
     /// The time between refreshes
-    #[arg(long, default_value = "2s", value_parser = go_duration)]
+    #[arg(long, default_value = "2s", value_parser = member::config::duration::parse)]
     interval: Duration,
     /// Stop after this many views; 0 never stops [default: 0 for text on a terminal, otherwise 1]
     #[arg(long)]
@@ -138,7 +137,7 @@ pub(super) async fn run(arguments: TopArguments, ctl: &Invocation) -> Result<(),
 /// A view, its most rows, and whether it replaces the screen.
 const OUTPUT: &Output<(View, usize, bool)> = &[
     (Simple, |out, (view, limit, is_redrawn)| match is_redrawn {
-        true => out.line(CLEAR_SCREEN.to_owned() + &view.fit(*limit, screen_size()).join("\n")),
+        true => out.raw_line(CLEAR_SCREEN.to_owned() + &view.fit(*limit, screen_size()).join("\n")),
         false => out.line(view.lines(*limit).join("\n")),
     }),
     (Json, |out, (view, limit, _)| out.line(ascii_json(&view.json(*limit)))),
