@@ -88,11 +88,6 @@ impl Mesh {
         })
     }
 
-    /// The number of cores.
-    pub fn core_count(&self) -> u16 {
-        u16::try_from(self.cores.len()).expect("the core count fits a u16")
-    }
-
     /// The client connection slots that all cores share.
     pub fn client_slots(&self) -> &Arc<ClientSlots> {
         &self.client_slots
