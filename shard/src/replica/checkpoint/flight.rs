@@ -14,9 +14,11 @@ use crate::replica::disk::queue::PageQueue;
 
 /// The time between two pieces.
 pub(super) const PIECE_DISTANCE_US: u64 = 2_000;
-/// Unused time is saved for this long at most. That bounds a piece that is not due, which the WAL may wait for.
+/// The rate limit saves up unused time for this long at most. That bounds the size of a piece that is not
+/// due, behind which a WAL sync may have to wait. At 4 pages per millisecond, it is about 64 pages.
 const PIECE_US_MAX: u64 = 16_000;
-/// Adjacent pages take no further request, so a piece takes them along, up to this many in a row.
+/// A write that continues the previous one in the file needs no disk request of its own. It therefore joins
+/// the piece even if it is not due, until this many pages are in a row.
 const REQUEST_PAGES_MAX: u64 = 64;
 /// On a slow disk, a request costs as much time as this many pages within one. A write's *weight* is its
 /// estimated disk time in pages: 33 for a lone page, and 96 for a run of 64.
@@ -87,7 +89,14 @@ impl Flight {
         self.writes_done == self.plan.writes.len()
     }
 
-    /// Submits about `pages_max` pages at most, if it is their time, and returns their number.
+    /// Submits the next piece, of about `pages_max` pages at most, and returns the number of its pages. A
+    /// write joins the piece for any of three reasons:
+    ///
+    /// - It is due, and the disk's queue is not full.
+    /// - The queue was empty, and the rate limit allows the write.
+    /// - It continues the previous write of the piece in the file.
+    ///
+    /// Pieces are at least 2 ms apart, unless all pages are due.
     pub fn write_pages(
         &mut self,
         pace: &Plan,

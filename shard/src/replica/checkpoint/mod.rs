@@ -11,7 +11,8 @@
 //! - A meta page is written only when the WAL is durable up to the checkpoint's last entry.
 //! - One checkpoint is written at a time. If the next interval fills up meanwhile, no further entry
 //!   is applied until the checkpoint in progress is durable.
-//! - Pages are written early only while an interval could end.
+//! - Pages of the open interval are written early only once the previous checkpoint is durable, because until
+//!   then the older meta page may refer to their places in the file.
 //!
 //! `disk/due.rs` decides when an interval ends early, and `disk/pace.rs` how fast its pages are written.
 //!
@@ -53,7 +54,7 @@ const WRITTEN_PER_UNIT: u64 = 8;
 /// What the rest of the replica knows that bears on the pace of a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
-    /// How near the next checkpoint is.
+    /// How near the open interval is to its end, in thousandths.
     pub used_permille: u64,
     /// No client has written lately.
     pub is_idle: bool,
@@ -67,11 +68,12 @@ pub(crate) struct Checkpoints {
     /// A checkpoint is first sealed, and then in flight.
     sealing: Option<Box<Sealing>>,
     flight: Option<Box<Flight>>,
-    /// What the last one has left to do.
+    /// The memory that the last durable checkpoint has yet to free or account for.
     tidying: Option<Tidying>,
     is_writing_early: bool,
-    /// The start has gone back to the older checkpoint. The newer meta page is still valid, so its pages
-    /// must get no other contents than they had.
+    /// This member has started from the older of its two checkpoints, and has not written another yet. The
+    /// newer meta page is still valid, so its pages must get no other contents than they had. No page is
+    /// written early meanwhile, because a later entry of the interval could still change that page.
     is_rebuilding: bool,
     /// Something waits for the checkpoint in progress, so it is written faster.
     is_awaited: bool,
@@ -103,17 +105,23 @@ impl Checkpoints {
         self.sealing.is_some() || self.flight.is_some() || self.is_writing_early
     }
 
-    /// Whether clients need the rest of the open interval. They do while a checkpoint is in progress, if that
-    /// interval is nearly full or the disk is behind.
+    /// Whether compaction should leave the rest of the open interval to the clients' writes. It should while
+    /// a checkpoint is in progress, if the open interval is 80 % full or the disk is behind. Applying would
+    /// stop if that interval filled up before the checkpoint is durable.
     #[inline]
     pub fn is_interval_short(&self) -> bool {
         (self.sealing.is_some() || self.flight.is_some())
             && (ALL_DUE_PERMILLE <= self.used_permille || self.allowed_permille.is_some())
     }
 
-    /// Whether the next entry has to wait for the pages of a long interval. On any member, it waits if the open
-    /// interval has too many unwritten pages. A follower cannot hold writers, so it also lets entries wait in step
-    /// with the last checkpoint. It would otherwise stop at the interval's end for all the rest of that checkpoint.
+    /// Whether the next entry has to wait for the pages of a long interval. There are two cases:
+    ///
+    /// - On any member, the open interval has too many unwritten pages, so some must be written early first.
+    /// - On a follower whose disk is behind, the open interval is ahead of the checkpoint of a long one. For
+    ///   example, if the pace allows 550 permille, applying pauses there until more pages are written.
+    ///
+    /// A leader slows its writers instead, which a follower cannot do. Without these short pauses, a follower
+    /// would reach the end of the interval, and stop there for all the rest of the checkpoint.
     #[inline]
     pub fn holds_entries(&self, cx: &Context) -> bool {
         let is_ahead = |allowed| {
@@ -141,7 +149,8 @@ impl Checkpoints {
             && !self.is_rebuilding
     }
 
-    /// Extends the space reserve for a long interval, and writes early what this member cannot keep.
+    /// Extends the space reserve for a long interval. If the interval has more unwritten pages than this
+    /// member's memory or reserve allows, this also writes some of them early.
     #[inline]
     pub fn bound_long_interval(
         &mut self,
@@ -285,7 +294,8 @@ impl Checkpoints {
     ) {
         self.tidying.take_if(|tidying| tidying.run(cx));
         self.used_permille = demand.used_permille;
-        // A page that is free in this store may be in use in the one that replaces it.
+        // Punch no holes while a snapshot arrives or is installed, because a page that is free in this store
+        // may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
             let is_limiting = Condition::Limiting <= cx.disk.pages.condition(cx.step.now_us());
             self.space.run(&cx.engine, is_limiting && !demand.is_idle, &mut cx.step, fx);
@@ -353,7 +363,8 @@ impl Checkpoints {
 
     pub fn on_piece_written(&mut self, cx: &mut Context) {
         cx.disk.on_piece_ended(cx.step.now_us());
-        // Within an interval, applying goes on as the disk does. At its end it waits for all the rest.
+        // Within an interval, each finished piece lets applying go on, so the measured wait begins again. A
+        // full interval waits for the whole checkpoint, so a single piece does not end that wait.
         if cx.store.is_open() && !cx.engine.interval_is_full() {
             cx.disk.observe_apply(false, cx.step.now_us());
         }
@@ -382,7 +393,9 @@ impl Checkpoints {
         }
     }
 
-    /// The checkpoint is durable. The WAL and the log in memory drop what the one before it covers.
+    /// The checkpoint is durable. The WAL and the log in memory may now drop the entries up to the previous
+    /// checkpoint. For example, after checkpoint 7 the WAL still keeps the entries of interval 7, so that the
+    /// member can also recover from checkpoint 6.
     pub fn on_meta_synced(
         &mut self,
         cx: &mut Context,
@@ -408,7 +421,8 @@ impl Checkpoints {
         wal.on_checkpoint(older);
         metrics.add(Scalar::Checkpoints, 1);
         metrics.observe(Histogram::Checkpoint, cx.step.now_us() - self.ended_us);
-        // If the next interval is full, the schedule has already counted its checkpoint.
+        // The schedule counts a checkpoint when its entry is applied. If the next interval is full, that
+        // count includes a checkpoint that is not written yet, so the store is not settled.
         let is_settled = schedule.is_settled() && !cx.engine.interval_is_full();
         self.space.on_checkpoint(&cx.engine, is_settled, self.changed_pages);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };

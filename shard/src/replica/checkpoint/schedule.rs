@@ -22,16 +22,18 @@ pub(crate) const FREED_PAGES_MIN: u64 = 256;
 /// An interval has changed much if its pages or its entries have this size. That is about four times what the
 /// smallest checkpoint writes.
 const MUCH_BYTES: u64 = 256 << 10;
-/// An entry counts as at least this much, because it may have taken blocks of the WAL for itself.
+/// An entry counts as at least this much, because even a small one may have taken a block of the WAL for
+/// itself. An interval of 256 small entries has thus changed much.
 const ENTRY_BYTES_MIN: u64 = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     /// When an entry last changed the store.
     active_us: u64,
-    /// The checkpoints applied since then. Every member counts them, so a new leader adds none.
+    /// The checkpoint entries that were applied since then. Followers count them too, so that a new leader
+    /// does not repeat the checkpoints of an idle store.
     checkpoints: u32,
-    /// The size of the changing entries since the last checkpoint entry.
+    /// The size of the entries that have changed the store since the last checkpoint entry.
     changed_bytes: u64,
     /// The checkpoints that are still due because an interval has changed much.
     owed_checkpoints: u32,
@@ -48,14 +50,17 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// A hosted group takes no checkpoint merely because it has started, since a member has thousands. Its
-    /// first changes count as much, so that a new or replayed store soon leaves memory.
+    /// A hosted group begins as settled, so that its start alone causes no checkpoint: a member may start
+    /// thousands of them. In any group, the first change counts as having changed much. The checkpoint then
+    /// follows after a short idle time, and the pages of a new or replayed store can soon leave memory.
     pub fn new(config: &Config) -> Schedule {
         let checkpoints = if config.hosted.is_some() { SETTLING_CHECKPOINTS } else { 0 };
         Schedule { checkpoints, changed_bytes: MUCH_BYTES, ..Schedule::default() }
     }
 
-    /// The last run may have left free pages and a long WAL, so the store settles without delay.
+    /// The previous process may have left free pages and a long WAL. Unless the group is hosted, it therefore
+    /// counts as having changed and freed much, and gets its three checkpoints after 1 s of idleness instead
+    /// of 30 s.
     pub fn on_serving(&mut self, config: &Config, now_us: u64) {
         if config.hosted.is_none() {
             (self.active_us, self.checkpoints, self.has_freed_much) = (now_us, 0, true);
@@ -63,7 +68,8 @@ impl Schedule {
         }
     }
 
-    /// Records an entry that is being applied. Checkpoints and lease time are no changes.
+    /// Records an entry that is being applied. A checkpoint entry does not count as a change of the store,
+    /// and neither does a lease's tick, renewal or release. A store that gets only those stays idle.
     #[inline]
     pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
         if command::is_checkpoint(entry) {
@@ -159,7 +165,8 @@ impl Schedule {
         let mut usage = self.usage(cx, checkpoints, proposals, wal);
         let expected_bytes = |_| cx.extension.expected_cover_bytes(&cx.engine, &cx.load());
         usage.covered_bytes = usage.covered_bytes.map(expected_bytes);
-        // A follower that has ended the last interval will probably end this one at the same size.
+        // If a follower's proposal ended the last interval, that follower will probably end this one at the
+        // same size. Count that size as a limit, so that the checkpoint in progress is written in time.
         if proposals.has_follower_checkpoint_from(checkpoints.ended_index) {
             usage.entry_bytes_max = usage.entry_bytes_max.min(checkpoints.ended_bytes);
         }
@@ -179,13 +186,16 @@ impl Schedule {
                 (checkpoints.ended_us, wal.size_bytes());
         }
         let (engine, wal_bytes_max) = (&cx.engine, wal.interval_bytes_max());
-        // The few entries of a lightly used hosted group are cheaper to write again than its pages. All such
-        // groups together may hold half of the WAL's growth: with 100 groups and 200 MiB, 1 MiB each.
+        // A lightly used hosted group takes no checkpoint when other groups make the WAL grow, because
+        // copying its few entries to a newer segment (`wal_release.rs`) is cheaper than writing its pages.
+        // All such groups together may hold half of the allowed growth: with 100 groups and 200 MiB, 1 MiB
+        // each.
         let rewritten_bytes_max = match cx.config.hosted {
             Some(_) => wal_bytes_max / 2 / cx.share.writers().max(1),
             None => 0,
         };
-        // One entry can change all pages of the store.
+        // A lone member's small reserve must grow with the whole store, and not only with the interval,
+        // because one entry can change all pages of the store.
         let needed_bytes = engine.in_use_size_bytes().max(engine.interval_bytes());
         let usual_bytes = cx.config.storage.space_reserve_bytes;
         Usage {

@@ -1,8 +1,9 @@
 //! Paces the sealing of an interval, which gives its pages their checksums while the next interval is
 //! applied.
 //!
-//! Invariant: sealing is several times as fast as the next interval fills, unless that would make a
-//! step longer than two budgets.
+//! Invariant: sealing gets four work units for each page that the next interval changes, so that it
+//! ends long before that interval does. It gets fewer if the step would otherwise take more than
+//! twice its usual budget.
 
 use engine::page::checkpoint::CheckpointPlan;
 use raft::Configuration;
@@ -19,7 +20,9 @@ const SEALED_PER_CHANGED: u64 = 4;
 pub(super) struct Sealing {
     pub applied_term: u64,
     pub configuration: Configuration,
-    /// The dirty pages of the next interval that earlier slices have made up for.
+    /// The dirty pages of the next interval for which earlier slices have done their share of
+    /// sealing. For example, if this is 200 and the interval has 300 dirty pages, the next slice owes
+    /// 400 units.
     matched_pages: u64,
 }
 

@@ -1,9 +1,16 @@
 //! Returns the space of free pages to the file system, by punching holes in the file that holds the
 //! store's pages.
 //!
-//! Any of four conditions starts a release: the store is idle, the file has a *surplus* of free pages, the disk is nearly
-//! full or NOSPACE is raised, or an operator runs `etcdctl defrag`. Short runs are costly, so the first two conditions release
-//! them last, slowly, and only while there is a surplus. On a nearly full disk, a busy store keeps the pages that it allocates next.
+//! Any of four conditions starts a release:
+//!
+//! - The store is idle.
+//! - The file has a *surplus*: more free pages than the store will soon need again.
+//! - The disk is nearly full, or NOSPACE is raised. Without the alarm, a busy store keeps the free pages that
+//!   it will allocate next.
+//! - An operator runs `etcdctl defrag`.
+//!
+//! A *short* run of free pages, below 64 KiB, takes a system call for little gain. Under the first two
+//! conditions, short runs are therefore released last, slowly, and only while there is a surplus.
 //!
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
 //! is released only when neither checkpoint uses it.
@@ -28,7 +35,8 @@ const KEPT_BYTES_MIN: u64 = 1 << 20;
 const KEPT_INTERVALS: u64 = 3;
 /// The most free runs that one step examines.
 const RUNS_PER_STEP_MAX: usize = 256;
-/// A run leaves the memory in aligned pieces of this many pages, so that no large folio is split.
+/// A free run is evicted from memory in aligned pieces of this many pages (2 MiB), so that the kernel need
+/// not split a large folio, its unit of the page cache.
 const EVICTED_PAGES_MAX: u64 = 512;
 /// The work of evicting a piece: its system calls, and its pages.
 const EVICTION_UNITS: u32 = 4;
@@ -39,8 +47,8 @@ const SHORT_RUNS_PER_STEP_MAX: u32 = 8;
 /// Nothing waits for a surplus, so its short runs are released only this many at a time.
 const SURPLUS_RUNS_PER_STEP_MAX: u32 = 2;
 const SHORT_RUNS_PAUSE_US: u64 = 5_000;
-/// The pause after a full slice, unless all free pages are wanted back. Otherwise every request would find
-/// the core in a slice's system calls.
+/// The pause after a slice that has used up its work, unless all free pages are wanted back. Without it,
+/// slices would follow each other, and every request would wait for the system calls of one.
 const SLICE_PAUSE_US: u64 = 1_000;
 /// Both pauses are this many times as long on a disk that limits the clients' writes.
 const YIELD_FACTOR: u64 = 10;
@@ -51,17 +59,18 @@ pub(crate) struct FreeSpace {
     /// The page from which releasing continues, while it runs.
     next_page: Option<PageNumber>,
     runs: Runs,
-    /// Where a checkpoint last interrupted the release of a surplus. The next one begins there, because new
-    /// free pages at the front would otherwise keep it from reaching the rest.
+    /// The page at which a checkpoint last interrupted the release of a surplus. The next such pass begins
+    /// there. If it began at page 0, the pages that each checkpoint frees at the front of the file could keep
+    /// it from ever reaching the rest.
     surplus_page: u64,
-    /// A checkpoint has freed more pages since the release began.
+    /// A checkpoint has freed more pages during a pass that an operator waits for, so another pass follows.
     is_outdated: bool,
-    /// Its free pages before this one have left the memory.
+    /// The pass in progress has evicted the free pages before this page from memory.
     evicted_to: u64,
     paused_until_us: u64,
     /// Present while the disk is nearly full: how many of the lowest free pages a busy store keeps.
     reused_pages: Option<u64>,
-    /// How many more this pass keeps.
+    /// How many of those free pages the pass in progress has yet to skip.
     pages_to_keep: u64,
     /// An operator waits for the pass in progress.
     is_requested: bool,
@@ -91,7 +100,10 @@ impl FreeSpace {
         self.is_requested = true;
     }
 
-    /// With a number, releases all free pages but that many of the lowest, now and after each checkpoint.
+    /// `Some` means that the disk is nearly full. All free pages except the lowest `reused_pages` are then
+    /// released, now and after each checkpoint. `None` returns to the usual rules.
+    ///
+    /// Repeating the call begins no new pass, unless the number has fallen to 0.
     pub fn want_all_but(&mut self, reused_pages: Option<u64>) {
         let before = std::mem::replace(&mut self.reused_pages, reused_pages);
         let Some(pages) = reused_pages.filter(|_| !self.is_requested) else { return };
@@ -149,7 +161,8 @@ impl FreeSpace {
         if !is_settled && !is_full && !self.has_surplus(engine) {
             return;
         }
-        // Beginning again could keep the operator waiting for ever.
+        // A pass that an operator waits for goes on from where it is. If each checkpoint took it back to the
+        // first page, it might never end in a busy store.
         if self.is_requested {
             self.is_outdated = true;
         } else {
@@ -175,8 +188,9 @@ impl FreeSpace {
         }
     }
 
-    /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
-    /// `yields` slows it down, unless all free pages are wanted back.
+    /// Releases a bounded number of runs. It does nothing while a checkpoint or early writes are in progress.
+    /// `yields` means that the disk limits the clients' writes. The pauses are then ten times as long, unless
+    /// all free pages are wanted back.
     pub(super) fn run(&mut self, engine: &Engine, yields: bool, step: &mut Step, fx: &mut Effects) {
         let Some(mut from) = self.next_page.filter(|_| engine.store().may_end_interval()) else {
             return;
@@ -230,7 +244,7 @@ impl FreeSpace {
         step.run_again();
     }
 
-    /// Gives up the memory of the next piece of a run of free pages. Returns true at its end.
+    /// Evicts the next piece of a run of free pages from memory. Returns true once the whole run is evicted.
     fn evict(&mut self, engine: &Engine, run: Range<u64>, step: &mut Step) -> bool {
         let start = self.evicted_to.clamp(run.start, run.end);
         self.evicted_to = (start + 1).next_multiple_of(EVICTED_PAGES_MAX).min(run.end);

@@ -1,5 +1,6 @@
-//! Does in slices what is left in memory once a checkpoint is durable. It drops the plan and the entries
-//! that the log no longer needs, and lets the store update its records of the pages.
+//! Frees memory in slices once a checkpoint is durable, because freeing it all would make one step long.
+//! It drops the checkpoint's writes and the log entries that are no longer needed, and lets the store
+//! count the written pages as resident.
 //!
 //! Invariant: nothing waits for this. It only frees and accounts for memory.
 
@@ -12,12 +13,15 @@ use crate::replica::state::jobs::Job;
 /// What one work unit drops.
 const WRITES_PER_UNIT: usize = 32;
 const ENTRIES_PER_UNIT: u64 = 16;
-/// The writes that are dropped at once.
+/// The writes that are dropped before the first slice, because the store takes back some of their
+/// buffers as soon as it learns that the checkpoint is durable.
 const FIRST_WRITES: usize = 8_192;
 
 #[derive(Debug)]
 pub(super) struct Tidying {
-    /// The store can reuse a page's buffer only once its write is gone, and begins with the last.
+    /// Each write shares its buffer with the store, which can reuse the buffer only once the write is
+    /// dropped. The store takes the buffers back from last to first, so the writes are dropped in that
+    /// order too.
     writes: Vec<PageWrite>,
 }
 

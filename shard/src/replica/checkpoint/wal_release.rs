@@ -10,15 +10,17 @@ use crate::replica::disk::due::Wish;
 use crate::replica::state::context::Context;
 use crate::wal::GroupWal;
 
-/// Writes entries from `first` to `last` again, about `size_bytes_max` of them, and returns their
-/// size. If they are no longer in memory, this makes them unnecessary instead.
+/// Appends the entries from `first` to `last` to the WAL again, up to about `size_bytes_max`, and
+/// returns their size. Entries that are no longer in memory cannot be copied. This then returns 0,
+/// and tries to replace them by a checkpoint.
 pub(crate) fn rewrite(
     cx: &mut Context,
     wal: &mut GroupWal<'_>,
     (first, last): (u64, u64),
     size_bytes_max: usize,
 ) -> usize {
-    // The WAL must have been given everything that Raft's log holds.
+    // The copies come from Raft's log, so wait until the WAL has been given every change of that
+    // log.
     if cx.is_out_of_raft() || cx.store.is_installing() || cx.raft.has_ready() {
         return 0;
     }
@@ -26,7 +28,9 @@ pub(crate) fn rewrite(
     if cx.raft.entries(Index(first), size_bytes_max, &mut entries) == Err(raft::LogError::Compacted)
     {
         if cx.has_peers() && first <= cx.durable.last().index {
-            // If the newest checkpoint is lost, the peers make up for the older one.
+            // The newest checkpoint covers `first`, so the WAL needs that entry only to recover
+            // from the older checkpoint. Give that up: if the newest one is damaged, the peers can
+            // supply the data.
             wal.on_checkpoint(cx.durable.last());
         } else if cx.is_settled_leader() {
             cx.durable.keep_log();
