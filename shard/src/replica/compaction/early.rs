@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! - It acts only where automatic compaction is on, and only if dropping history frees notable space.
-//! - Every member weighs the history, and only the leader compacts it.
+//! - Every member estimates the space that the history takes, to learn whether its writes should wait. Only
+//!   the leader proposes the compaction.
 //! - A round drops the older half of the revisions at most.
-//! - It spares what pins and watches need, if the history before that frees notable space.
+//! - A round stops at the oldest revision that a pin or a watch needs, unless the history before that
+//!   revision is too small to be worth dropping.
 //!
 //! Source: docs/design/storage.md.
 
@@ -28,7 +30,7 @@ const REPEAT_US: u64 = 250_000;
 #[derive(Debug, Default)]
 pub(super) struct EarlyCompaction {
     weight: HistoryWeight,
-    /// The first revision up to which that weight is notable.
+    /// The first revision up to which the history takes enough space to be worth dropping, once it is found.
     notable_revision: Option<i64>,
     /// The revision of the last proposal.
     proposed: i64,
@@ -36,7 +38,7 @@ pub(super) struct EarlyCompaction {
     log_limiter: LogLimiter,
 }
 
-/// Whether history gives way to writes.
+/// Whether history may be compacted before its retention has passed, to make space for writes.
 pub(in crate::replica) fn is_enabled(cx: &Context) -> bool {
     cx.config.storage.auto_compaction != AutoCompaction::Off && !cx.engine.is_standby()
 }
@@ -56,7 +58,7 @@ impl EarlyCompaction {
         let Some((least_bytes, wanted_bytes)) = sizes else { return false };
         if !self.weight.begins_at(engine.compact_revision()) {
             (self.weight, self.notable_revision) = (engine.empty_history_weight(), None);
-            // The last proposal has had its effect.
+            // The compact revision has changed, so end the pause that followed the last proposal.
             self.planner = Planner::default();
         }
         self.notable_revision.take_if(|_| self.weight.size_bytes() < least_bytes);
@@ -64,7 +66,9 @@ impl EarlyCompaction {
         if self.notable_revision.is_some() && !may_propose || !self.planner.is_due(cx, fx) {
             return true;
         }
-        // The space may all be in the newer half, which several rounds then reach. None reaches the last revision.
+        // A round compacts up to `half` at most: from compact revision 100 at revision 1,100, that is 600.
+        // The weighing goes further, because the space may all be in the newer half, which later rounds then
+        // reach. It leaves out the newest revision, which no round compacts.
         let half = engine.compact_revision().max(0).midpoint(engine.revision());
         let last = engine.revision() - 1;
         let size_bytes = if self.notable_revision.is_some() { wanted_bytes } else { least_bytes };

@@ -1,10 +1,12 @@
 //! Decides whether the events of the compact revision keep this member's store full, and then proposes to
 //! drop them. Each member decides for itself, because quotas and disks differ.
 //!
-//! Dropping the events is a last resort, because a watch from the compact revision is part of etcd's API.
-//! It adds no revision, because clients and followers compare revisions.
+//! Dropping the events is a last resort, because a watch from the compact revision is part of etcd's API. A
+//! compaction at a newer revision would also remove them, but the member makes no revision for that purpose,
+//! because clients and followers compare revisions.
 //!
-//! Invariant: the events stay until their compaction is complete, and then unless dropping them can end NOSPACE.
+//! Invariant: the events are dropped only after their compaction is complete, and only if that can end
+//! NOSPACE.
 //!
 //! Source: docs/design/storage.md.
 
@@ -24,7 +26,8 @@ const REPEAT_US: u64 = 1_000_000;
 /// A full disk gets this long to recover through the space that the compaction has freed. Freed pages
 /// return to the file system only after three checkpoints.
 const DISK_WAIT_US: u64 = 10_000_000;
-/// It is unknown how much a full disk lacks. Less than this is not worth the events.
+/// For a full disk, the events are dropped only if they take at least this much. The amount is fixed,
+/// because the member cannot know how much space the disk lacks.
 const DISK_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
@@ -36,7 +39,8 @@ pub(in crate::replica) struct KeptEvents {
 }
 
 impl KeptEvents {
-    /// Whether the events may still be dropped for the quota's sake.
+    /// Whether the events may yet be dropped to bring the store under its quota. The response to a physical
+    /// compaction waits meanwhile.
     pub(super) fn is_undecided(&self, cx: &Context) -> bool {
         cx.engine.drop_events_command().is_some()
             && cx.capacity.excess_bytes(&cx.engine).is_some_and(|it| !self.is_below(cx, it))
@@ -47,13 +51,16 @@ impl KeptEvents {
             && self.weight.size_bytes() < size_bytes
     }
 
-    /// A disk that becomes full later gets its whole time again.
+    /// Forgets since when the disk has been full. If it fills up again, it gets the whole `DISK_WAIT_US` to
+    /// recover.
     #[inline]
     pub fn on_no_alarm(&mut self) {
         self.disk_full_since = None;
     }
 
-    /// `is_disk_full` means that the disk is full, and that no free pages are being returned to it.
+    /// Estimates the space of the events, one slice per call, and proposes to drop them once the estimate
+    /// reaches what the store must free. `is_disk_full` means that the disk is full, and that no free pages
+    /// are being returned to it.
     #[cold]
     #[inline(never)]
     pub fn run(
@@ -91,7 +98,8 @@ impl KeptEvents {
         }
     }
 
-    /// What must be freed for a full disk's sake, once that has had its time.
+    /// The least space that dropping the events must free on a full disk. It is `None` until the disk has
+    /// stayed full for `DISK_WAIT_US` at this compact revision.
     fn disk_excess_bytes(&mut self, cx: &Context, fx: &mut Effects) -> Option<u64> {
         let (revision, now_us) = (cx.engine.compact_revision(), cx.step.now_us());
         self.disk_full_since.take_if(|(earlier, _)| *earlier != revision);

@@ -71,24 +71,27 @@ pub(super) struct Compaction {
     pace: Pace,
     pipeline: Pipeline,
     requests: Requests,
-    /// The mark and the pinned revision for which a step was last found to go too far.
+    /// The last mark and pinned revision for which the next step might have reached the pin. This saves
+    /// reading the same pages again while the removal waits.
     too_far: Option<(CompactMark, i64)>,
-    /// When the removal continues even if no client's write shares its sync.
+    /// Until this time, a removal step waits for a client's write whose WAL sync it can share.
     lone_removal_us: u64,
     next_auto_us: u64,
     next_sample_us: u64,
-    /// Times and their revisions. The first is the newest that periodic compaction may reach.
+    /// The store's revision at past times, oldest first. Periodic compaction goes to the first sample once
+    /// that is as old as the retention. For example, a retention of an hour has a sample every 6 minutes, so
+    /// a compaction at 12:00 goes to a revision that was sampled between 10:54 and 11:00.
     samples: VecDeque<(u64, i64)>,
     /// The responses of physical compactions, which wait for the removal.
     held: Vec<(Origin, Response)>,
-    /// How far the removal had come when it was last checked for them.
+    /// The compaction mark when the held responses were last checked.
     held_mark: Option<CompactMark>,
-    /// They fail unless the removal advances before this time.
+    /// The held responses fail unless that mark advances before this time.
     held_deadline_us: u64,
     /// The revision of the last automatic compaction that this member proposed, and when it did.
     proposed: Option<(i64, u64)>,
     removal: Option<Removal>,
-    /// Clients can compact at every revision.
+    /// Limits the log lines about compactions, because a client may compact at every revision.
     log_limiter: LogLimiter,
 }
 
@@ -114,7 +117,8 @@ impl Compaction {
         }
     }
 
-    /// Whether a physical compaction waits on this member, or the capacity is short.
+    /// Whether this member needs the compaction to run at full speed: a physical compaction waits for its
+    /// response here, the capacity is short, or NOSPACE is raised.
     fn is_awaited(&self, cx: &Context) -> bool {
         !self.held.is_empty() || cx.capacity.is_short(&cx.engine) || has_any_alarm(&cx.engine)
     }
@@ -215,7 +219,7 @@ impl Compaction {
         fx: &mut Effects,
     ) {
         let (revision, removed) = (engine.compact_revision(), engine.take_removed_events());
-        // A starting member applies the compactions of its earlier run again.
+        // A starting member replays compactions from before its restart, so it neither counts nor logs them.
         if stage == Stage::Starting {
             return;
         }
@@ -271,7 +275,9 @@ impl Compaction {
         {
             return cx.wish_for_checkpoint(Wish::FreeSpace);
         }
-        // A small compaction takes two steps, and its client should not wait between them.
+        // A small compaction takes two steps: one removes the older history, and one trims the events of the
+        // compact revision. The second does not wait for a write to share its sync, because that would delay
+        // the response to a physical compaction.
         let is_second = (mark.main, mark.sub) == (cx.engine.compact_revision(), 0);
         let may_wait = !is_second && !proposals.has_appended();
         if may_wait && cx.step.now_us() < self.lone_removal_us {
@@ -283,7 +289,8 @@ impl Compaction {
             Ok(true) => self.planner.check(cx, &step),
             Err(error) => Err(error),
         };
-        // The garbage around a lost page stays, so that the rest of the store can be compacted.
+        // If a sweep meets a page that cannot be repaired, propose to skip that window of the values tree.
+        // Its garbage stays, but the rest of the store can be compacted.
         if let Err(error) = checked
             && mark.is_sweep()
             && !cx.await_page(&error, Need::Read)
@@ -303,7 +310,8 @@ impl Compaction {
         self.lone_removal_us = cx.step.now_us() + REMOVAL_INTERVAL_US;
         let last_index = cx.raft.last_index();
         proposals.propose_task(cx, &step);
-        // A tick of the lease clock may be appended ahead of a step that is refused.
+        // A longer log alone does not prove that the step was appended, because a tick of the lease clock may
+        // have been appended ahead of a step that was then refused.
         if proposals.is_task_pending() && last_index < cx.raft.last_index() {
             self.pace.on_proposed();
             self.pipeline.begin(cx, mark);
@@ -321,11 +329,14 @@ impl Compaction {
             }
             self.too_far = Some((mark, pinned));
         }
-        // A step stops at the compact revision that holds when it is applied.
+        // The step is large enough to reach the pin, but it stops at the compact revision that holds when it
+        // is applied. For example, a pin at 104 is safe while that is 100, unless a compaction to 107 is
+        // ahead of the step in the log.
         Ok(engine.compact_revision() <= pinned && !may_compact_soon(cx))
     }
 
-    /// The waits that followed from the earlier retention no longer apply.
+    /// Makes the next sample and the next automatic compaction due at once, because their times were computed
+    /// from the old retention.
     pub fn on_retention_changed(&mut self) {
         (self.next_auto_us, self.next_sample_us) = (0, 0);
     }
@@ -416,7 +427,8 @@ impl Compaction {
     }
 }
 
-/// The mark of the last compaction, unless that is complete. A purge is no part of it.
+/// The compaction mark, or `None` if the last compaction is complete. A purge does not count as unfinished
+/// work, because it belongs to a defragmentation and may rewrite the whole values tree.
 fn unfinished(engine: &Engine) -> Option<CompactMark> {
     engine.compact_pending().filter(|mark| !mark.is_purge())
 }

@@ -17,8 +17,8 @@ use crate::replica::state::context::Context;
 
 /// The credit of one step, and the time that earns it.
 const STEP_US: u64 = 20_000;
-/// A compaction begins with the credit of this many steps, so a small one never waits. Time earns no credit
-/// beyond that amount, and no more fresh credit is kept.
+/// A compaction begins with the credit of this many steps, so a small one never waits. Time alone fills the
+/// credit only up to the same amount, which also bounds `Account::fresh_us`.
 const BURST_STEPS: u64 = 4;
 /// This many new pages of history earn a step, which removes 32 pages. At a steady rate of writes, the
 /// removal thus takes a quarter of the time until the next compaction.
@@ -29,10 +29,11 @@ const VALUES_PAGES_PER_STEP: u64 = 80;
 /// A compaction is *behind* if it has the credit of this many steps left, or if the next one has begun. It
 /// then no longer waits for a checkpoint.
 const BEHIND_STEPS: u64 = 64;
-/// Each compaction that begins before the last one has ended doubles the pace, up to this many times.
-/// Eager sweeps and large deletions need that, because they take more steps than the writes earn.
+/// Each compaction that begins before the last one has ended doubles the pace, up to this many times. For
+/// example, after two such compactions, time alone earns 200 steps a second instead of 50. Eager sweeps and
+/// large deletions need that, because they take more steps than the writes earn.
 const DOUBLINGS_MAX: u32 = 10;
-/// A store whose keys have not changed for this long is idle.
+/// A store whose keys have not changed for this long is idle, and its steps need no credit.
 const IDLE_US: u64 = 100_000;
 
 /// What the pace depends on, besides the store.
@@ -154,7 +155,8 @@ impl Pace {
         }
     }
 
-    /// An export holds the removal back. The steps that it has missed do not follow in one burst.
+    /// A pin holds the removal back. This discards the credit, which would otherwise pile up and be spent in
+    /// one burst when the pin ends.
     pub fn on_pinned(&mut self) {
         self.account = None;
     }

@@ -1,7 +1,10 @@
-//! Tracks the revisions that exports are reading, on this member and on the others. Such a revision
-//! is *pinned*: the leader withholds the steps that would remove it after a compaction.
-//! A streamed range pins its revision as an export does, within tighter bounds. Near the quota, so do the
-//! watches that are behind, for the sake of `compaction/early.rs`.
+//! Tracks the revisions that exports are reading, on this member and on the others. Such a revision is
+//! *pinned*: the leader withholds the steps that would remove it after a compaction. For example, a backup
+//! of revision 104 can go on reading after a compaction to 107.
+//!
+//! A streamed range pins its revision as an export does, within tighter bounds. While the capacity is short
+//! and automatic compaction is on, watches that are behind pin the oldest revision that they need, so that
+//! an early compaction (`compaction/early.rs`) spares it if it can.
 //!
 //! Each member announces its oldest pin to all others, so a new leader knows the pins already.
 //!
@@ -30,7 +33,8 @@ const STALL_US_MAX: u64 = 600_000_000;
 const STREAM_AGE_US_MAX: u64 = 600_000_000;
 /// A streamed range gets no pin while there are this many. Every step reviews them all.
 const STREAM_PINS_MAX: usize = 64;
-/// During an export, the store may double or grow by this much, whichever is more.
+/// A pin stops counting once the store has doubled or grown by this much, whichever is more. For example, a
+/// pin that began at 100 MiB counts up to 1,124 MiB, and one that began at 3 GiB up to 6 GiB.
 const GROWTH_BYTES_MIN: u64 = 1 << 30;
 /// How often a member repeats its notice.
 const REPEAT_US: u64 = 1_000_000;
@@ -67,7 +71,8 @@ pub(crate) struct Pins {
     /// When the notice is repeated and the bounds of time are checked.
     next_us: u64,
     oldest: Option<i64>,
-    /// The same, if no member were short of space.
+    /// The oldest pinned revision. Unlike `oldest`, it stays set while a member's lack of space suspends
+    /// the pins.
     needed: Option<i64>,
     /// The oldest revision that this member's watches need, while that counts as a pin.
     watched: Option<i64>,
@@ -147,14 +152,15 @@ impl Pins {
         self.watched = revision;
     }
 
-    /// A member has connected, and may have lost the last notice.
+    /// A member has connected and may have missed the last notice, so the notice is repeated at once.
     pub fn on_connected(&mut self) {
         self.next_us = 0;
     }
 
     pub fn on_notice(&mut self, member: u64, notice: PinNotice, now_us: u64) {
         self.notices.insert(member, (notice, now_us + NOTICE_US_MAX));
-        // The shortage may be over before this member applies the steps that it allowed.
+        // Record now why this member's exports may lose their revisions. The other member may have space
+        // again by the time that this one applies the steps which remove them.
         if notice == PinNotice::NeedsSpace {
             let unexplained = self.own.iter_mut().filter(|it| it.loss == PinLoss::UnknownToLeader);
             unexplained.for_each(|own| own.loss = PinLoss::NoSpace);
@@ -186,7 +192,8 @@ impl Pins {
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
         let is_short = cx.capacity.is_scarce(&cx.engine);
         let own = self.oldest_own(&cx.engine, cx.step.now_us(), is_short);
-        // A watch from before the compact revision is about to end.
+        // A watch that needs a revision before the compact revision pins nothing, because it is about to
+        // end.
         let watched = self.watched.filter(|revision| cx.engine.compact_revision() <= *revision);
         let own = own.into_iter().chain(watched).min();
         let notices = || self.notices.values().map(|(notice, _)| *notice);

@@ -23,7 +23,8 @@ use crate::replica::state::jobs::Job;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
-/// A step is due after this many log entries. It removes what about 400 of Kubernetes' writes leave.
+/// Another step is due each time the log has grown by this many entries. That outpaces the writes,
+/// because a step removes the history of about 400 of Kubernetes' writes.
 const ENTRIES_PER_STEP: u64 = 256;
 
 #[derive(Debug, Default)]
@@ -33,7 +34,8 @@ pub(super) struct Pipeline {
     term: u64,
     /// The mark that the newest step leaves, once it is predicted.
     next: Option<CompactMark>,
-    /// Another step is due when the log reaches this index. If `None`, the pipeline must drain first.
+    /// Another step is due when the log reaches this index. If `None`, no step is proposed until all
+    /// those in flight are applied.
     due_index: Option<u64>,
 }
 
@@ -74,7 +76,9 @@ impl Pipeline {
                 let index = cx.raft.last_index().0;
                 self.steps.push_back((index, mark));
                 self.next = Some(next);
-                // A wait for pages is made up for.
+                // Count from the index at which this step was due, so that a wait for pages does not
+                // lower the pace. For example, if it was due at 1,000 and appended at 1,100, the next
+                // is due at 1,256.
                 Some(index.max(due_index.min(index) + ENTRIES_PER_STEP))
             }
             _ => None,
@@ -89,7 +93,8 @@ impl Pipeline {
         pinned: Option<i64>,
     ) -> Result<Option<(CompactMark, CompactMark)>, PageError> {
         let (engine, (_, oldest)) = (&cx.engine, self.steps[0]);
-        // With pages that may be corrupt, or little space, each step is judged just before it runs.
+        // While pages may be corrupt or NOSPACE is raised, propose no step early. Each step is then
+        // checked against the state in which it will run.
         let needs_care = cx.repair.is_verifying() || has_any_alarm(engine);
         if needs_care || engine.compact_pending() != Some(oldest) {
             return Ok(None);

@@ -16,7 +16,7 @@ use crate::replica::write::preflight;
 use crate::replica::write::preflight::PageCheck;
 use crate::replica::write::propose::encoded;
 
-/// The delay if the page cannot be repaired.
+/// How long a job pauses after it has met a corrupt page that cannot be repaired.
 const CORRUPT_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
@@ -62,8 +62,9 @@ impl Planner {
         self.pause(cx, CORRUPT_US, fx);
     }
 
-    /// Reads the pages of the job's next entry, because one that waits for a page holds up all writes. The
-    /// entry's size bounds this work.
+    /// Reads the pages that the job's next entry will need, before it is proposed. An entry that waits for
+    /// a page while it is applied holds up all writes behind it. The check needs no slices, because such
+    /// an entry does a bounded amount of work.
     pub fn check(&mut self, cx: &mut Context, command: &Command<'_>) -> Result<(), PageError> {
         if !preflight::is_needed(cx) {
             return Ok(());
@@ -75,7 +76,7 @@ impl Planner {
         checked.map(drop)
     }
 
-    /// The next check is of another entry.
+    /// The checked entry was proposed, so the next check begins from the start.
     pub fn on_proposed(&mut self) {
         self.check = PageCheck::default();
     }

@@ -1,5 +1,9 @@
-//! Asks the group, through its log, for what this member needs of a compaction: a sweep that leaves less
-//! garbage, no skipped pages, or full speed. Each member asks for itself, because quotas, disks and clients differ.
+//! Asks the group, through its log, for what this member needs of a compaction. Each member asks for itself,
+//! because quotas, disks and clients differ. There are three requests, in this order of priority:
+//!
+//! - A sweep that leaves less garbage, if the garbage takes too much of the free capacity.
+//! - No allocation in runs, if the disk is short. Such allocation skips free pages, and lets the file grow.
+//! - Compaction at full speed, if this member waits for it to end.
 //!
 //! Invariant: a request follows from the present state, so one that is lost is made again, and none is
 //! made twice once it is applied.
@@ -41,8 +45,9 @@ impl Requests {
         self.is_review_due
     }
 
-    /// Proposes one request. `is_awaited` says that this member waits for the compaction to end. A leader
-    /// needs no entry for that.
+    /// Proposes the first request that this member needs, if any. `is_awaited` says that this member waits
+    /// for the compaction to end. Only a follower then asks for full speed, because a leader sets the pace
+    /// itself.
     #[inline(never)]
     pub fn review(
         &mut self,
