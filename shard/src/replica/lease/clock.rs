@@ -7,7 +7,8 @@
 //! - A lease lasts at least its TTL after its last acknowledged renewal.
 //! - Leaders record the passing of time in the Raft log (`write/ticks.rs`). A new leader deducts only
 //!   that recorded time from a lease's TTL.
-//! - A lease is [`Record::Held`] only while its record is held, and no entry in the log will change that.
+//! - A lease is [`Record::Held`] only while its stored record says so, and no unapplied entry will release
+//!   it.
 //! - A lease whose revocation was proposed is never renewed.
 //!
 //! Source: docs/design/leases.md.
@@ -24,21 +25,25 @@ struct Lease {
     ttl_s: i64,
     deadline_us: u64,
     record: Record,
-    /// A renewal that is not acknowledged yet came after half of the TTL.
+    /// A renewal that is not acknowledged yet came when half of the TTL had already passed. Its entry does
+    /// not hold the lease.
     is_late: bool,
     is_revoking: bool,
 }
 
-/// What a lease's record says once the whole log is applied.
+/// What a lease's stored record will say once the whole log is applied. A *held* lease is renewed in the
+/// leader's memory, without log entries. A *release* is an entry that makes it a *counting* lease again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Record {
-    /// It has the time of the last renewal.
+    /// The record has the time of the grant or the last renewal, so each renewal needs an entry.
     Counting,
-    /// It may be held, but not for a renewal at this leader. Unless it is released at once, each new leader would give the whole TTL.
+    /// The record may be held, but not because of a renewal at this leader. The leader releases the lease at
+    /// once. Otherwise each new leader would give it the whole TTL again, even if its holder is dead.
     Inherited,
-    /// It is held by an entry that may not be applied yet.
+    /// An entry that holds the lease is in the log. It may still be lost, so renewals need entries until it
+    /// is applied.
     Holding,
-    /// It is held, so renewals need no entry.
+    /// The record is held, so renewals need no entry.
     Held,
 }
 
@@ -60,7 +65,8 @@ struct Agenda {
     deadlines: BTreeSet<(u64, i64)>,
     /// (time of its release, ID) of each other lease.
     releases: BTreeSet<(u64, i64)>,
-    /// The number of counting leases by the binary logarithm of their TTL. The last has all longer ones too.
+    /// The number of counting leases by the binary logarithm of their TTL. For example, element 5 counts the
+    /// TTLs from 32 to 63 s. The last element also counts all longer TTLs.
     counting: [u32; 16],
 }
 
@@ -113,7 +119,8 @@ pub struct LeaseClock {
     /// When the last load ended. Deadlines count from then.
     origin_us: u64,
     is_stopped: bool,
-    /// Freeing a million leases takes too long for one step.
+    /// The tables from before a load. They are freed in slices, because freeing a million leases takes too
+    /// long for one step.
     forgotten: Vec<Forgotten>,
 }
 
@@ -141,10 +148,13 @@ impl LeaseClock {
         self.forgotten.is_empty()
     }
 
-    /// Adds a stored lease, unless it was granted during the load. It has the microseconds since its last
-    /// renewal, or `None` if it is held. A lease with less than a grace period left gets that much, so that
-    /// its client can reconnect, but no lease outlives its TTL by more: further leader changes do not
-    /// add to it.
+    /// Adds a stored lease, unless it was granted during the load. `age_us` is the time since its last
+    /// renewal, or `None` if it is held.
+    ///
+    /// A lease with little time left gets a grace period of three election timeouts, so that its client can
+    /// reconnect. The grace ends when the lease's age exceeds its TTL by that period, so further leader
+    /// changes do not add to it. For example, with a TTL of 10 s and a grace of 3 s, ages of 4, 9, 11 and
+    /// 13 s leave 6, 3, 2 and 0 s.
     pub fn load(&mut self, (id, ttl_s, age_us): (i64, i64, Option<u64>), election_timeout_us: u64) {
         assert!(self.is_stopped);
         let (ttl_us, grace_us) =
@@ -154,7 +164,8 @@ impl LeaseClock {
                 let grace_us = grace_us.min(ttl_us.saturating_add(grace_us).saturating_sub(age_us));
                 (Record::Counting, ttl_us.saturating_sub(age_us).max(grace_us))
             }
-            // The old leader may respond to a renewal for that long after it was confirmed.
+            // A held lease gets its whole TTL and an election timeout. The old leader may acknowledge a
+            // renewal from memory for that long after it arrived, even if this member has taken over.
             None => (Record::Inherited, ttl_us.saturating_add(election_timeout_us).max(grace_us)),
         };
         if !self.leases.contains_key(&id) {
@@ -205,7 +216,8 @@ impl LeaseClock {
         self.leases.len() - self.agenda.deadlines.len() - self.agenda.releases.len()
     }
 
-    /// A lease was granted. A load may have found it already, between two slices of its entry.
+    /// A lease was granted. This replaces any deadline that it has, because a load that ran between two
+    /// slices of the granting entry may have found the lease already.
     pub fn start(&mut self, id: i64, ttl_s: i64, now_us: u64) {
         self.forget(id);
         self.insert(id, ttl_s, deadline_us(self.time_us(now_us), ttl_s), Record::Counting);
@@ -261,8 +273,10 @@ impl LeaseClock {
         self.leases.get(&id).is_some_and(|lease| lease.record == Record::Held)
     }
 
-    /// The age that the entry of a renewal gives this lease. It is `None`, which holds the lease, unless the
-    /// renewal is late: such a lease would be released before each next one.
+    /// The age that the entry of a renewal gives this lease: `None`, which holds the lease, or 0 if the
+    /// renewal is late. For example, a lease of 30 s is held if it is renewed every 10 s, but not every 20 s.
+    /// It would then be released 15 s after each renewal, which would cost two entries each time instead of
+    /// one.
     pub fn age_at_renewal_ms(&self, id: i64) -> Option<u64> {
         self.leases.get(&id).is_none_or(|lease| lease.is_late).then_some(0)
     }
@@ -291,7 +305,9 @@ impl LeaseClock {
     pub fn on_hold_applied(&mut self, id: i64) {
         self.change(id, |lease| match lease.record {
             Record::Holding => lease.record = Record::Held,
-            // Either a release follows in the log, or the entry has held a new lease with this ID.
+            // The record is now held, although the lease should count. Either a release follows in the log,
+            // or the entry was meant for an earlier lease with this ID. Release the lease, which is safe in
+            // both cases.
             Record::Counting => lease.record = Record::Inherited,
             Record::Inherited | Record::Held => {}
         });
@@ -303,8 +319,9 @@ impl LeaseClock {
         lease.is_some_and(|lease| lease.is_revoking || lease.deadline_us <= self.time_us(now_us))
     }
 
-    /// (remaining whole seconds, granted TTL); 0 remaining while a revocation is under way. As in etcd,
-    /// the first is less than the second even at the instant of a renewal.
+    /// Returns the remaining whole seconds and the granted TTL. The first is 0 while a revocation is under
+    /// way. As in etcd, it is always less than the TTL: a lease of 10 s reports 9 even at the instant of a
+    /// renewal.
     pub fn remaining_s(&self, id: i64, now_us: u64) -> Option<(i64, i64)> {
         let lease = self.leases.get(&id)?;
         let remaining_us = lease.deadline_us.saturating_sub(self.time_us(now_us) + 1);
@@ -323,7 +340,8 @@ impl LeaseClock {
         ids.iter().filter_map(|id| Some((*id, self.leases.get(id)?.ttl_s)))
     }
 
-    /// Takes at most `count_max` expired leases. A held one is released first. The caller proposes their revocation.
+    /// Marks at most `count_max` expired leases as being revoked, and returns them. The caller proposes their
+    /// revocation. Only counting leases are taken, so a held lease expires only after its release.
     pub fn take_expired(&mut self, now_us: u64, count_max: usize) -> Vec<i64> {
         let now_us = self.time_us(now_us);
         let mut expired = Vec::new();

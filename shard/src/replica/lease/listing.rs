@@ -131,7 +131,7 @@ impl Listing {
         Ok(Ok(()))
     }
 
-    /// Takes the response. If it gets no memory, the listing starts over.
+    /// Takes the response and resets the listing, which can thus start over if the response gets no memory.
     fn finish(&mut self, revision: i64) -> Outcome {
         let Listing { query, ids, page, .. } =
             std::mem::replace(self, Listing::new(self.query.clone()));
@@ -196,7 +196,8 @@ impl KeyListing {
                 Err(reject) => return Ok(Err(reject)),
             },
         };
-        // `authorize` did not see the keys that a half-applied entry had detached.
+        // Check each key again. The call's first check, in `authorize`, did not see the keys that a
+        // half-applied entry had detached from the lease, but this read lists them.
         let is_checked = !is_root(cx, identity);
         let weight = if is_checked { LISTED_PER_UNIT } else { 1 };
         let count = keys.len().min(slice_size(budget).div_ceil(weight));
@@ -217,7 +218,8 @@ impl KeyListing {
     }
 }
 
-/// The items of a slice. One that finds the budget spent still advances.
+/// The number of items that one slice handles. It is never 0, so a listing advances even if the budget is
+/// spent.
 fn slice_size(budget: &WorkBudget) -> usize {
     budget.units_left().max(1) as usize * LISTED_PER_UNIT
 }

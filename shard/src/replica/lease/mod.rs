@@ -39,12 +39,14 @@ use crate::metrics::{Metrics, Scalar};
 
 /// The work of one slice of a load, or of the expiries that one step proposes. Each counts as served work.
 const SLICE_UNITS: u32 = 512;
-/// The deadlines that one unit loads, and those of the earlier load that it frees.
+/// One work unit loads this many deadlines, or frees `FREED_PER_UNIT` of those from before the load.
 const LOADED_PER_UNIT: usize = 2;
 const FREED_PER_UNIT: usize = 32;
 /// The work of proposing an expiry, which checks its pages.
 const EXPIRY_UNITS: u32 = 2;
-/// An idle group ticks at least this often in the TTL of each counting lease, but at most once a second.
+/// An idle group advances its lease clock at least this many times in the TTL of each counting lease, but
+/// at most once a second. For example, a TTL of an hour is rounded down to 2,048 s, and causes a tick
+/// every 128 s.
 const TICKS_PER_TTL: u64 = 16;
 
 #[derive(Debug, Default)]
@@ -64,9 +66,10 @@ pub(super) struct Leases {
 #[derive(Debug)]
 struct Load {
     scan: LeaseScan,
-    /// The term for which this member takes the leases over, or 0.
+    /// The term in which this member begins to expire leases once the load is complete. It is 0 if the
+    /// load began while the member was not a leader that had applied an entry of its term.
     term: u64,
-    /// The page that it waits for.
+    /// The page that the load waits for.
     waiting: Option<PageError>,
 }
 
@@ -179,9 +182,11 @@ impl Leases {
     ) -> Result<LeaseTimeToLive, PageError> {
         let revision = engine.revision();
         let remaining_s = match self.clock.remaining_s(id, now_us) {
-            // A load has begun since the call was admitted. No lease has more than its TTL left.
+            // A load has begun since the call was admitted, and has not reached this lease. Report the
+            // most that the lease can have left, from its stored TTL.
             None if self.is_loading() => engine.lease(id)?.map(|it| (it.ttl_s - 1, it.ttl_s)),
-            // Only the source knows the deadlines, and a promotion gives each lease its full TTL.
+            // A standby reports the full TTL. Only its source knows the deadlines, and a promotion would
+            // give each lease that much.
             Some((_, ttl_s)) if engine.is_standby() => Some((ttl_s, ttl_s)),
             known => known,
         };
@@ -233,7 +238,8 @@ impl Leases {
         }
     }
 
-    /// When the lease clock ticks without another entry. Held leases do not depend on it.
+    /// When the leader must append a tick of the lease clock, if it appends no other entry first. Only
+    /// counting leases need that clock, so an idle group whose leases are all held never ticks.
     #[inline]
     fn next_tick_us(&self, cx: &Context, proposals: &Proposals) -> u64 {
         let Some(ttl_s) = self.clock.shortest_counting_ttl_s() else { return u64::MAX };
@@ -241,7 +247,8 @@ impl Leases {
         proposals.ticks.idle_due_us(interval_us.max(TICK_INTERVAL_US))
     }
 
-    /// Whether expired leases are left, and a whole slice of them may be in flight.
+    /// Whether the leader should propose more expiries without waiting for the next scan. It should if the
+    /// last scan left expired leases behind, and another 256 fit within the 2,048 that may be in flight.
     #[inline]
     fn can_reduce_backlog(&self) -> bool {
         let slice = (SLICE_UNITS / EXPIRY_UNITS) as usize;
@@ -272,7 +279,8 @@ impl Leases {
                 self.clock.put_back(lease);
             }
         }
-        // After refused proposals the count is lower, so the next attempt waits for the next scan.
+        // More expired leases may be left if this scan has proposed all `count_max`. A refused proposal
+        // leaves the count lower, so the leader waits for the next scan instead of trying again at once.
         self.has_backlog = in_flight + count_max <= self.clock.revoking_count();
         cx.step.run_again_if(self.can_reduce_backlog());
     }

@@ -1,6 +1,10 @@
 //! *Releases* held leases: appends an entry that makes them count again, from their true age. That happens
 //! when a lease has had no renewal for half of its TTL, and when a new leader finds it held.
 //!
+//! A new leader gives a held lease its whole TTL, so the release bounds what a leader change adds. For
+//! example, a lease of 30 s is released 15 s after its last renewal, and a later leader deducts those
+//! 15 s.
+//!
 //! Invariants:
 //! - A lease is no longer renewed in memory from the moment at which its release is appended.
 //! - At most one such entry is not applied yet.
@@ -21,7 +25,8 @@ const _: () = assert!(SLICE_UNITS as usize <= LEASE_RENEWALS_MAX);
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {
-    /// The term and the index of the last entry.
+    /// The term and the index of the last release. Within that term, the next one waits until it is
+    /// applied.
     last: (u64, u64),
     /// The leases that become due between two scans share an entry.
     next_scan_us: u64,

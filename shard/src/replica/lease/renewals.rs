@@ -1,5 +1,5 @@
-//! Acknowledges lease renewals. That of a held lease needs no log entry. The others are logged in batches, so that
-//! each lease keeps its remaining TTL across a leader change or a restart.
+//! Acknowledges lease renewals. The renewal of a held lease needs no log entry. Other renewals are logged in
+//! batches, so that each lease keeps its remaining TTL across a leader change or a restart.
 //!
 //! Invariants:
 //! - A renewal begins only after a read-index round has confirmed that this member is the leader.
@@ -36,7 +36,7 @@ pub(crate) struct LeaseLog {
     proposed_count: usize,
     /// The number of that batch.
     batch: u64,
-    /// The leases that it holds.
+    /// The leases that become held when that batch is applied.
     holds: Vec<i64>,
 }
 
@@ -45,7 +45,8 @@ pub(crate) struct LeaseLog {
 struct Renewal {
     origin: Origin,
     id: i64,
-    /// The lease existed at that time.
+    /// The lease existed and had not expired when the renewal was queued. Otherwise the response has a TTL of
+    /// 0.
     is_known: bool,
     deadline_us: u64,
     charge: Charge,
@@ -96,8 +97,9 @@ impl Leases {
         self.log.push(Renewal { origin, id, is_known, deadline_us, charge });
     }
 
-    /// Whether a renewal may be acknowledged from memory now. Another member may have been elected since
-    /// its round, and allows only an election timeout for that.
+    /// Whether a renewal may be acknowledged from memory now. Its lease must be held, and it must have
+    /// arrived less than an election timeout ago. Another member may have been elected since its read-index
+    /// round, and that leader adds only one election timeout to the TTL of a held lease.
     fn needs_no_entry(&self, cx: &Context, id: i64, deadline_us: u64) -> bool {
         let waited_us = cx.step.now_us().saturating_sub(cx.arrival_us(deadline_us));
         self.clock.is_held(id) && waited_us < cx.config.raft.election_timeout_us
@@ -213,7 +215,7 @@ fn retry(cx: &mut Context, reads: &mut ReadQueue, renewal: Renewal) {
     if deadline_us <= cx.step.now_us() {
         return cx.fail(origin, Unavailable::TimedOut);
     }
-    // Its caller was authorized when it first arrived.
+    // The caller was authorized when the keep-alive first arrived, so the retry runs as the member itself.
     let (call, identity) = (Call::LeaseKeepAlive { id }, Identity::Member);
     reads.arrive(Read { origin, call, identity, deadline_us, charge });
     cx.step.run_again();

@@ -1,6 +1,8 @@
-//! Proposes to end the leases that puts have left behind, when the next grants would be refused.
+//! Proposes to end unused leases before grants would be refused for lack of memory, or by a limit on leases.
+//! A lease is *unused* if a put with a TTL made it, it was never renewed, and it has no key left.
 //!
-//! Invariant: nothing is read or proposed while the memory for records and the operator's limit on leases last.
+//! Invariant: nothing is read or proposed until the memory for records, or the operator's limit on leases, is
+//! nearly used up.
 //!
 //! Source: docs/design/coordination.md.
 
@@ -12,11 +14,14 @@ use crate::replica::state::context::Context;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
-/// The part of the memory for records, or of a limit, that takes the grants until the first leases have ended.
+/// The search begins when a sixteenth of the memory for records, or of a limit, is left. That part takes the
+/// new grants until the first leases have ended. For example, a limit of 1,600 leases starts it at about
+/// 1,500.
 pub(in crate::replica) const HEADROOM_SHARE: usize = 16;
 /// The memory that one slice frees if all its leases are unused.
 const SLICE_BYTES: usize = 96 * LEASE_RENEWALS_MAX;
-/// No core grants more leases between two reviews than this many slices have.
+/// The most slices after one review. They can end 8,192 leases, which is more than a core grants before the
+/// next.
 const SLICES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -33,12 +38,14 @@ impl UnusedLeases {
         self.is_limit_near = true;
     }
 
-    /// Runs with the gauges. A follower takes part too, because it may have less memory than its leader.
+    /// Decides how many slices of the search to run. Call this whenever the gauges are refreshed. A follower
+    /// takes part too, because it may have less memory than its leader.
     pub fn review(&mut self, cx: &mut Context) {
         let records = cx.memory.budget(Pool::Records);
         let allowed_bytes = records.limit_bytes() - records.limit_bytes() / HEADROOM_SHARE;
         let excess_bytes = records.used_bytes().saturating_sub(allowed_bytes);
-        // While the other pools are large, this one refuses well below its limit.
+        // While the other pools use much memory, this one refuses grants well below its own limit. So also
+        // ask it whether another sixteenth of its present size would fit.
         let is_short = std::mem::take(&mut self.is_limit_near)
             || !records.fits(records.used_bytes() / HEADROOM_SHARE);
         self.slices_left = excess_bytes.div_ceil(SLICE_BYTES).clamp(is_short.into(), SLICES_MAX);
