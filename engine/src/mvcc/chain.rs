@@ -64,8 +64,8 @@ impl Trees {
         Ok(Chain { depth, jump, next_jump: None })
     }
 
-    /// The jump to store in a version's event. Between anchors none is needed, because the undo
-    /// record has it.
+    /// The jump to store in a version's event. The event of a version between two anchors needs none,
+    /// because its undo record already leads to the last anchor.
     #[inline]
     pub(super) fn jump_of_event(&self, chain: &Chain) -> Option<Link> {
         chain
@@ -73,8 +73,9 @@ impl Trees {
             .filter(|_| self.version_layout < VersionLayout::SparseJumps || is_anchor(chain.depth))
     }
 
-    /// Reads the history that the changes of a key up to its next anchor will read, since several
-    /// may be in flight. Returns the work units spent.
+    /// Reads the history that computing the jump of a key's next anchor will read. It does so even if
+    /// the next change is no anchor, because several changes of the key may be in flight. Returns the
+    /// work units spent.
     pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, PageError> {
         if self.version_layout < VersionLayout::SparseJumps {
             let far =
@@ -105,8 +106,10 @@ impl Trees {
         self.first_event_revision() <= version.at.main && version.chain.depth < CHAIN_DEPTH_MAX
     }
 
-    /// The jump target of the anchor after `anchor`: either `anchor` itself, or the start of the
-    /// two spans before it. The search stops at a compacted event, since no read goes further.
+    /// The jump target of the anchor after `anchor`: either `anchor` itself, or the start of the two
+    /// spans before it. For example, the anchors at depths 32 and 40 each jump back by 8, so the one
+    /// at 48 jumps over both spans, to 24. The search stops at a compacted event, since no read goes
+    /// further.
     #[inline(never)]
     fn jump_of_anchor_after(&self, anchor: Link) -> Result<Option<Link>, PageError> {
         assert!(is_anchor(anchor.depth));
@@ -142,6 +145,8 @@ fn last_anchor(version: &Version<'_>) -> Option<Link> {
 
 /// The jump target of element `number` in a skew-binary list. Write `number` greedily as a sum of
 /// terms 2^k - 1; the jump goes back by the last term.
+///
+/// For example, 5 = 3 + 1 + 1 jumps to 4, and 6 = 3 + 3 jumps to 3.
 fn skew_binary_jump(number: u32) -> u32 {
     assert!(0 < number);
     let mut rest = number;

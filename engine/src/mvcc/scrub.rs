@@ -50,8 +50,8 @@ pub enum ScrubStep {
 enum Phase {
     #[default]
     Keys,
-    /// History up to this revision. Later events own only runs that are new or were read with the
-    /// keys.
+    /// The history tree up to this revision. Later events need no scrub, because they own only
+    /// overflow runs that are new or were verified with the keys tree.
     History(i64),
     System,
     /// The values tree below this address. Later values are in pages that are new.
@@ -123,7 +123,8 @@ impl Scrub {
     /// `None` after the last tree.
     fn tree(&mut self, trees: &Trees, revision: i64) -> Option<(Tree, usize, Phase)> {
         Some(match self.phase {
-            // An entry of the next revision may be half applied.
+            // Include the next revision, because its entry may be half applied and have moved runs
+            // to history.
             Phase::Keys => (trees.keys, KEYS, Phase::History(revision + 1)),
             Phase::History(_) => (trees.history, HISTORY, Phase::System),
             Phase::System => (trees.system, SYSTEM, Phase::Values(trees.packing.next_address)),

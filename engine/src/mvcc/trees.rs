@@ -77,9 +77,9 @@ pub(crate) struct Trees {
     pub(crate) value_inline_bytes_max: usize,
     /// The version layout, from the group's first entry.
     pub(crate) version_layout: VersionLayout,
-    /// The memory budget for responses. Pages never depend on it.
+    /// The memory budget for responses. It may differ between members, so no page may depend on it.
     pub(crate) memory: MemoryBudget,
-    /// Pages never depend on this either.
+    /// The keys whose events need a `prev_kv`. These too differ between members, and affect no page.
     pub(crate) prev_kv_keys: PrevKvKeys,
     /// The bytes of keys and values that were put since the metrics last took this count.
     pub(crate) put_bytes: u64,
@@ -259,7 +259,9 @@ impl Trees {
 
     // ---- reads ----
 
-    /// Whether no finished removal step has reached `revision`, though it may be compacted.
+    /// Whether no finished removal step has reached `revision`, though it may be compacted. For
+    /// example, after a compaction to 107, revision 104 stays intact until the mark passes its first
+    /// position.
     #[inline]
     pub(crate) fn is_intact(&self, revision: i64) -> bool {
         self.compact_revision <= revision || self.compact_mark <= Position::first_of(revision)
@@ -521,7 +523,8 @@ impl Trees {
         }
         Version { at, chain, content }.encode(version_bytes);
         let flags = EntryFlags { has_weight: content.is_some(), visit: false };
-        // A key's events borrow its run, so that can be freed only once they are all removed.
+        // Move a long key from its overflow run into the leaf, if it now fits there. The key's events
+        // refer to that run, so this waits until compaction has removed them all.
         if KEY_INLINE_BYTES_MAX < key.len()
             && replaced.is_some_and(|version| version.at.main < self.compact_mark.main)
         {

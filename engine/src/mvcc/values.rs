@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - Each byte of the values tree belongs to exactly one version, or to one entry of the garbage tree.
-//! - An address is used once, and a packed value keeps its own.
+//! - An address is never used again, and a packed value keeps its address when a sweep rewrites its leaf.
 //!
 //! Source: `docs/design/storage.md` and `docs/format/versions.md`.
 
@@ -70,7 +70,8 @@ pub(crate) struct Sweeps {
     pub(crate) percent: u8,
     /// A member waits for the end of the compaction in progress.
     pub(crate) is_hurried: bool,
-    /// The sweep in progress began with a higher threshold.
+    /// The sweep in progress began with a higher threshold, so its first windows may have kept more
+    /// garbage than `percent` allows.
     pub(crate) is_uneven: bool,
     /// A member's disk is short, so pages are not allocated in runs until the next compaction.
     pub(crate) are_runs_suspended: bool,
@@ -104,8 +105,12 @@ impl Trees {
         self.value_inline_bytes_max = self.value_inline_bytes_max.min(PACKED_BYTES_MIN - 1);
     }
 
-    /// Whether a value of this size belongs in the values tree. If it is in an overflow run instead, a
-    /// repack may free that run at any time, even at a pinned revision.
+    /// Whether a value of this size belongs in the values tree. It does if it is too long to be inline,
+    /// and padding it to whole pages would add more than a sixth. For example, 1,000 bytes are packed,
+    /// but 4,000 bytes get an overflow run.
+    ///
+    /// An older value of such a size may be in an overflow run. A repack may free that run at any time,
+    /// even at a pinned revision.
     pub(crate) fn packs(&self, size_bytes: usize) -> bool {
         let padding_bytes = size_bytes.next_multiple_of(PAGE_SIZE_BYTES) - size_bytes;
         self.is_packing
@@ -191,7 +196,9 @@ impl Trees {
         }
     }
 
-    /// Like [`Trees::request_value`], for a reader that looks ahead only once.
+    /// Like [`Trees::request_value`], for a reader that looks ahead only once. A missing branch counts as
+    /// one requested page instead of an error, because that reader will not come back for the value's
+    /// leaves.
     pub(crate) fn read_value_ahead(&self, value: ValueRef<'_>) -> u32 {
         self.request_value(value).unwrap_or(1)
     }

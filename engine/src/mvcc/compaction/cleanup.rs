@@ -99,7 +99,8 @@ impl Cleanup {
             Cleanup::List(span) => list_garbage(trees, span)?,
             Cleanup::Tombstone(at, key) => super::drop_key(trees, *at, key)?,
             Cleanup::TombstoneOfLongKey(at, run) => {
-                // The keys entry owns the run and stays until its newest tombstone is removed.
+                // The run can still be read. The key's entry owns it, and that entry stays until the
+                // key's newest tombstone is removed.
                 let key = trees.store.read_run(run)?.to_vec();
                 super::drop_key(trees, *at, &key)?;
             }
@@ -173,7 +174,8 @@ pub(super) fn join_packed(mut cleanups: Vec<Cleanup>) -> Vec<Cleanup> {
     cleanups
 }
 
-/// Collects the cleanups of keys that leave a range tombstone. The order decides page numbers.
+/// Collects the cleanups of keys that leave a range tombstone: first all values, then all attachments.
+/// That order must not change, because it decides page numbers, on which all replicas must agree.
 #[derive(Debug, Default)]
 pub(super) struct DroppedVersions {
     values: Vec<Cleanup>,

@@ -45,7 +45,8 @@ pub(crate) struct StepInProgress {
 #[derive(Clone, Copy, Debug)]
 enum Ending {
     At(Position),
-    /// The step's pages were used up, and the first event that is left may be before this bound.
+    /// The step has used up its pages. The new mark is the oldest event that is left, or this bound if that
+    /// is lower.
     AtFirstEvent(Position),
     /// The oldest range tombstone is empty. It stays listed until the end of the step, because
     /// readers look for stale lease attachments only while there is one.
@@ -85,7 +86,9 @@ impl Phase {
     }
 }
 
-/// The value of the mark when nothing is left to remove.
+/// The value of the mark when nothing is left to remove. After a compaction to 107, that is the last position
+/// of revision 107, because the versions that its events replaced are freed too. In an older layout, which
+/// keeps those versions, it is the first position of 107.
 pub(crate) fn end(trees: &Trees) -> Position {
     let revision = trees.first_event_revision().max(0);
     let has_replaced = 0 < revision && revision == trees.compact_revision;
@@ -101,11 +104,12 @@ pub(crate) fn next_step_spares(trees: &Trees, revision: i64) -> Result<bool, Pag
     if sweep::position(trees).is_some() {
         return Ok(true);
     }
-    // No step goes beyond the oldest range tombstone.
+    // No step goes beyond the oldest range tombstone, so one that is older than `revision` protects it.
     if trees.range_tombstones.first().is_some_and(|oldest| oldest.revision < revision) {
         return Ok(true);
     }
-    // One more leaf must stay, because its first event becomes the mark.
+    // The step's pages and one more leaf must lie before `revision`. The first event of that leaf becomes the
+    // mark, and a mark past the start of `revision` would make it count as removed.
     let bound = Position::first_of(revision).to_key();
     trim::has_leaves_before(&trees.history, &trees.store, &bound, COMPACT_STEP_PAGES_MAX + 1)
 }
@@ -283,7 +287,8 @@ fn trim_history(
 fn first_event_up_to(trees: &Trees, bound: Position) -> Result<Position, PageError> {
     let mut cursor = trees.history.cursor(&trees.store);
     if !cursor.seek_first()? {
-        // The last range tombstone is at or after the bound, or the newest events are being dropped.
+        // The history tree is empty. That is possible only if all events from the bound on are those of range
+        // tombstones, or if the events of the newest revision are being dropped.
         let last = trees.range_tombstones.last().map(|last| last.revision);
         let is_dropping = trees.dropped_revision == Some(bound.main - 1);
         assert!(is_dropping || Some(bound.main) <= last, "the bound has an event");

@@ -13,7 +13,8 @@
 //!
 //! Invariants:
 //! - A sweep changes nothing that any read can see, so it need not wait for a pin.
-//! - No history is removed during any other sweep, so the garbage does not grow and it ends.
+//! - No history is removed during a sweep, unless it is a purge. The garbage therefore does not grow, and the
+//!   sweep comes to an end.
 //!
 //! Source: `docs/design/storage.md`.
 
@@ -28,7 +29,8 @@ use crate::tree::extents::{self, Span, address_of, subtract};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
 /// Begins a sweep if there is enough new garbage to pay for going through all of it, or if the store
-/// `is_full` and has any.
+/// `is_full` and has any. For example, with 128 MiB of live packed values, over 1 MiB must have become
+/// garbage since the last sweep began.
 pub(crate) fn begin_if_due(trees: &mut Trees, is_full: bool) {
     let packing = &mut trees.packing;
     let is_due = is_full || packing.live_bytes / SWEEP_UNSWEPT_SHARE < packing.unswept_bytes;
@@ -44,8 +46,11 @@ fn begin(trees: &mut Trees, percent: u8) {
     (trees.sweeps.percent, trees.sweeps.is_uneven) = (percent, false);
 }
 
-/// Lowers the threshold, unless the last one was no higher. A sweep in progress goes on from where it is if it
-/// `may_continue`. Otherwise a sweep begins at the first address.
+/// Lowers the threshold to `percent`, for a member that lacks space. Nothing happens if the sweep in
+/// progress, or the last one, already has a threshold that low.
+///
+/// If `may_continue`, a sweep in progress goes on from where it is, because beginning again would delay the
+/// space that it is about to free. Otherwise a sweep begins at the first address.
 pub(crate) fn tighten(trees: &mut Trees, percent: i64, may_continue: bool) {
     if !(0..trees.sweeps.percent.into()).contains(&percent) {
         return;
@@ -58,13 +63,13 @@ pub(crate) fn tighten(trees: &mut Trees, percent: i64, may_continue: bool) {
     }
 }
 
-/// Marks the compaction in progress as awaited.
+/// Records that a member waits for the compaction in progress, so that any leader runs it at full speed.
 pub(crate) fn hurry(trees: &mut Trees) {
     trees.sweeps.is_hurried = trees.has_lazy_sweeps;
     end_hurry_if_done(trees);
 }
 
-/// Takes that mark away if no history is left to remove, and no sweep is in progress.
+/// Clears `is_hurried` once no history is left to remove, and no sweep is in progress.
 pub(super) fn end_hurry_if_done(trees: &mut Trees) {
     trees.sweeps.is_hurried &=
         trees.compact_mark < super::end(trees) || trees.packing.sweep_from.is_some();
@@ -74,10 +79,12 @@ pub(super) fn end_hurry_if_done(trees: &mut Trees) {
 pub(crate) fn on_compaction(trees: &mut Trees) {
     let packing = &mut trees.packing;
     if std::mem::take(&mut packing.is_sweep_thorough) {
-        // Removing history frees space much faster. Another sweep is due after that.
+        // Abandon the thorough sweep, because it would hold up the removal of history, which frees space much
+        // faster. The high `unswept_bytes` makes another sweep due when that removal ends.
         (packing.sweep_from, packing.unswept_bytes) = (None, packing.live_bytes + 1);
     } else {
-        // Pins or frequent compactions may keep the removal from ever reaching its own sweep.
+        // A sweep usually begins when the removal of history ends. Pins or frequent compactions may keep that
+        // from ever happening, so a sweep that is due begins now, ahead of the removal.
         begin_if_due(trees, false);
     }
 }
@@ -107,13 +114,16 @@ pub(crate) fn advance(trees: &mut Trees, address: u64) {
     }
     packing.is_sweep_thorough &= next.is_some();
     if next.is_none() && std::mem::take(&mut trees.sweeps.is_uneven) {
-        // Its first windows may have kept more garbage, so a member that still lacks space can ask for another.
+        // This sweep judged its first windows by a higher threshold, so they may have kept too much garbage.
+        // Record the lazy threshold, so that `tighten` accepts the same request again from a member that
+        // still lacks space.
         trees.sweeps.percent = SWEEP_LAZY_PERCENT;
     }
     end_hurry_if_done(trees);
 }
 
-/// The address after the first window of the step at `from`. No corrupt page makes this fail.
+/// The address after the first window of the step at `from`. A sweep skips to it when that window has a lost
+/// page, so no corrupt page makes this fail.
 pub(crate) fn after_window(trees: &Trees, from: u64) -> Result<u64, PageError> {
     let address = match garbage_in(trees, from..u64::MAX, 1).as_deref() {
         Ok([]) => return Ok(u64::MAX),

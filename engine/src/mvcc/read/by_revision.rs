@@ -4,7 +4,8 @@
 //! One scan of the keys gives a [`Sorter`] a copy of each version, which serves both purposes. If the
 //! sorter needs a spill file and has none, `passes.rs` supplies the rest, with more scans.
 //!
-//! Invariant: every version is supplied once for each purpose, in order, whenever the file fails.
+//! Invariant: every version is supplied once for each purpose, in order, even if the spill file fails
+//! midway.
 
 use api::KeyValue;
 
@@ -44,7 +45,7 @@ enum Source {
 enum Payload<'a> {
     /// Its key, and the encoded version.
     Copy(&'a [u8], &'a [u8]),
-    /// The little that a pass has kept.
+    /// What a pass of `passes.rs` has kept: only the version's size, or only its key.
     Brief(&'a [u8]),
 }
 

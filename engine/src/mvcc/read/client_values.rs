@@ -31,7 +31,8 @@ impl Trees {
         }
     }
 
-    /// Returns whether `buffer` has the value.
+    /// Copies a packed value into `buffer`, and returns whether the copy is known to be intact. If not, the
+    /// caller reads the value again from verified pages.
     #[inline(never)]
     fn copy_packed(
         &self,
@@ -87,7 +88,8 @@ impl<'s> RangeValues<'s> {
         coming: impl FnOnce() -> I,
     ) -> Result<&'v [u8], PageError> {
         let ValueRef::Packed(packed) = value else { return self.verified(trees, value) };
-        // Values that were written in key order share their leaves, and one checksum serves several.
+        // If this value directly follows the last one, verify whole leaves instead. Values that were
+        // written in key order share their leaves, so one page checksum serves several of them.
         if self.last_end.replace(packed.span().end) == Some(packed.address) {
             return self.verified(trees, value);
         }

@@ -27,7 +27,8 @@ pub(crate) struct KeyScan {
     next_key: Vec<u8>,
     /// The entries before `next_key` that were read, whether live or not.
     passed: u64,
-    /// Whether an earlier slice has been here. Only the first counts as a use of its pages.
+    /// Whether an earlier slice of this scan has run. Only the first slice counts as a use of its pages, so
+    /// that a long scan does not push other pages out of memory.
     is_resumed: bool,
     ahead: KeysAhead,
     /// The scan also sees this many changes of the next revision.

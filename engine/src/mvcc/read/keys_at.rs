@@ -76,8 +76,9 @@ impl<'s> KeysAt<'s> {
         self.choose()
     }
 
-    /// Goes to the next key that is live now, or off the tree if none is near `end` or before it. No range
-    /// tombstone may be newer than the revision.
+    /// Goes to the next key that is live now, and skips the tombstones. It may return false instead if no
+    /// live key lies before `end`. The caller must still compare the key with `end`. No range tombstone
+    /// may be newer than the revision.
     pub(crate) fn next_live(&mut self, end: Option<&[u8]>) -> Result<bool, PageError> {
         assert!(self.tombstones.is_empty());
         self.current.next_weighted(end)

@@ -35,7 +35,8 @@ pub struct LeaseKeys {
     spans: Vec<Range<usize>>,
     /// The first span that was not taken.
     next: usize,
-    /// The keys that those lack (true), or have wrongly (false).
+    /// The keys that must be added to those of the attachments (true), or removed from them
+    /// (false).
     corrections: BTreeMap<Vec<u8>, bool>,
     count: usize,
     size_bytes: usize,
@@ -143,7 +144,8 @@ impl LeaseKeysRead {
         current: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<LeaseKeys>, Reject>, PageError> {
-        // A key that is written again after a range tombstone has no undo record.
+        // The list cannot be corrected across a later range tombstone. A key that is written again
+        // after one has no undo record, so its event does not show which lease the key had.
         let is_later = |revision| self.at < revision && revision <= current;
         if self.at < trees.compact_revision
             || trees.range_tombstones.iter().any(|tombstone| is_later(tombstone.revision))
@@ -197,7 +199,9 @@ impl LeaseKeysRead {
         let mut steps = 0_u32;
         while on_entry {
             let (at, record) = (Position::from_key(cursor.key()?), Record::decode(cursor.value()));
-            // Only a key's first later event has the version at the revision.
+            // Use only a key's first event after the read's revision, because its undo record is
+            // the version at that revision. For example, a read at 100 uses a key's event at 103,
+            // and skips the one at 105.
             if record.undo.is_none_or(|replaced| replaced.at.main <= self.at) {
                 self.keys.correct(trees.event_key(record.key)?, is_leased(self.id, record.undo));
             }

@@ -35,7 +35,8 @@ pub struct Found<'a> {
 }
 
 impl Lookups {
-    /// Replaces the batch with the first of `requests`. `None` holds a place.
+    /// Replaces the batch with the entries of the first `PREFETCH_KEYS_MAX` of `requests`. A `None`
+    /// among them is not searched, but keeps its place, so that `get` takes the same indexes.
     pub(crate) fn search<'k>(
         &mut self,
         trees: &Trees,

@@ -349,15 +349,17 @@ impl RangeRead {
             None => upper_bound(&request.key, &request.range_end),
         };
         match self.phase {
-            // The next leaves may all belong to one folder. Only as many as have followed the last are requested.
+            // A listing skips folders, and the next leaves may all belong to one. So request only as many
+            // entries as the scan has passed since it last skipped a folder.
             Phase::Gather if self.level.is_some() => {
                 let (entries_max, needs_values) = (self.scan.passed(), request.needs_values());
                 self.scan
                     .read_ahead(trees, self.at, end.as_deref(), entries_max, &|_| needs_values);
             }
             Phase::Gather | Phase::ChunkFull => {
-                // One more row shows that there are more. As many entries as were skipped so far
-                // may be skipped again.
+                // Request the rows up to the limit, and one more, which decides the `more` flag. Also
+                // expect to skip as many entries as so far. For example, with a limit of 100, 40 rows
+                // kept and 10 entries skipped, that is 71 entries.
                 let skipped = self.scan.passed().saturating_sub(self.kept);
                 let rows_left = request.kept_max.map_or(u64::MAX, |max| max - self.kept);
                 let entries_max = rows_left.saturating_add(1 + skipped);
@@ -405,7 +407,8 @@ impl RangeRead {
         if self.jobs.is_some() {
             return self.gather_job(trees, budget);
         }
-        // The scan and the range are lent out, so that the visits may change the rest.
+        // The scan and the range end are moved out of `self` for the slice, so that the closure can
+        // borrow `self` mutably.
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
         let tail = self.tail.take();
         let bound = match &tail {

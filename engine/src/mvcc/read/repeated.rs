@@ -138,7 +138,8 @@ impl<'n> Walk<'n> {
         Some(DeleteRangeResponse { revision, deleted, ..DeleteRangeResponse::default() })
     }
 
-    /// Passes an operation that made `count` changes, and returns its revision.
+    /// Records an operation that made `count` changes, and returns its revision. `previous` is the range
+    /// whose earlier key-values the response needs, if any.
     fn change(&mut self, previous: Option<(&[u8], &[u8])>, count: u32) -> Option<i64> {
         if let Some((key, range_end)) = previous {
             self.read(&RangeRequest { key, range_end, ..RangeRequest::default() })?;
@@ -147,7 +148,8 @@ impl<'n> Walk<'n> {
         Some(self.current())
     }
 
-    /// The revision that an operation reports at this point.
+    /// The revision that an operation reports at this point. For example, in a transaction that wrote
+    /// revision 110, a range before the first change reports 109, and any later operation 110.
     fn current(&self) -> i64 {
         self.revision - i64::from(self.changes == 0 && 0 < self.total)
     }

@@ -3,8 +3,11 @@
 //!
 //! A put's value is stored with its key's next event, its *successor*. Walking back to that from the newest
 //! version takes many lookups. So a second scan, the *lead*, runs ahead and notes which put each event has
-//! replaced. It moves only in place of a long walk, and about as far as that walk would cost. It thus finds
-//! its own distance, and wastes little if the wanted events are rare.
+//! replaced. Such a note is a *link*.
+//!
+//! The lead advances only when the scan would otherwise need a long walk, and does about as much work as
+//! that walk. For example, if the key has changed 1,024 times since the put, the lead reads 160 events. It
+//! thus gets only as far ahead as the scan needs, and wastes little if the wanted events are rare.
 //!
 //! Invariant: a link is only a hint. Without it, the walk finds the same value.
 
@@ -34,7 +37,8 @@ pub(crate) struct Successors {
     lead: Position,
     /// The links from `at` on, the earliest first.
     links: BinaryHeap<Link>,
-    /// The earlier links of that revision. A watch reads an unfinished revision again.
+    /// The links of the scan's revision that lie before `at`. They are kept because a watch reads an
+    /// unfinished revision again.
     passed: Vec<Link>,
 }
 

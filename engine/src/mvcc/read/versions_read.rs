@@ -30,7 +30,8 @@ use crate::tree::read_ahead::window_pages_max;
 /// Fewer are taken if they would exceed the window's size divided by `COMING_SHARE`.
 const COMING_KEYS: usize = 512;
 const COMING_SHARE: usize = 2;
-/// Second lookups end after this many that were not needed.
+/// The second lookups stop once this many in a row have requested no further page. They begin again when
+/// the read misses a page that the first lookup had not requested.
 const NEEDLESS_LOOKUPS_MAX: u32 = 4_096;
 
 /// A versions read in progress.
@@ -44,7 +45,8 @@ pub struct VersionsRead {
     /// A coming key is looked up in advance once or twice: for its leaf, and for what that leaf
     /// refers to. These are the keys that have had each lookup.
     looked_up: [LookedUp; 2],
-    /// While this is 0, one lookup has been enough.
+    /// How many more second lookups may be needless before they stop. At 0, each key is looked up only
+    /// once.
     second_lookups_left: u32,
     emitted: u64,
 }
@@ -195,7 +197,8 @@ impl VersionsRead {
         }
     }
 
-    /// Takes versions before their turn. A scan waits until all earlier ones are emitted.
+    /// Takes versions from the source before their turn, so that their pages can be requested. If the
+    /// source needs another scan of the keys, that waits until all versions in `coming` are emitted.
     fn fill(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<Supply, PageError> {
         while self.coming.is_empty()
             || (self.coming.len() < COMING_KEYS

@@ -103,7 +103,8 @@ impl Window {
         true
     }
 
-    /// Like [`Window::take_chunk`], but keeps the chunk. It is the one after `last`, which it replaces.
+    /// Like [`Window::take_chunk`], but keeps the chunk. It reads the chunk after `last`, and sets
+    /// `last` to it.
     pub(super) fn read_chunk(
         &self,
         last: &mut Option<Position>,

@@ -21,7 +21,7 @@ use crate::page::pager::OnMiss;
 
 /// After a miss, a run of changes requests the pages of this many coming changes.
 pub(crate) const LOOK_AHEAD_CHANGES: usize = 128;
-/// It does so again only after this many changes, which bounds the repeated work.
+/// The next look-ahead follows only after this many more changes, which bounds the repeated work.
 const LOOK_AHEAD_STRIDE: usize = 16;
 /// A scan that keeps missing pages releases its pins after this much work.
 const PINNED_SCAN_UNITS: u32 = 1_000;
@@ -87,7 +87,8 @@ impl Trees {
     ) -> Result<(), WriteError> {
         if self.checks.are_on {
             self.read_or_wait(check)?;
-            // Nothing is evicted before the change is made.
+            // The pins can go already, because no page is evicted between this check and its
+            // change.
             self.release_pins();
         }
         Ok(())

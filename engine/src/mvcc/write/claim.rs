@@ -19,7 +19,7 @@ use crate::mvcc::version::Version;
 use crate::page::map::PageError;
 use crate::tree::cursor::Cursor;
 
-/// The other operations that a job is compared with, and the bytes of its key that are copied, for one unit of work.
+/// One work unit compares a job with this many other operations, or copies `KEY_BYTES_PER_UNIT` of its key.
 const OPS_PER_UNIT: usize = 32;
 const KEY_BYTES_PER_UNIT: usize = 1_024;
 /// The adjacent marks that are read for one unit of work.
@@ -35,12 +35,13 @@ pub(crate) struct Claimed {
 }
 
 impl Claimed {
-    /// The request for a read that is then given these jobs.
+    /// A request for all keys, from which `RangeRead::of_jobs` makes the read of a claim's jobs.
     pub(crate) fn range() -> RangeRequest<'static> {
         RangeRequest { key: &[0], range_end: &[0], ..RangeRequest::default() }
     }
 
-    /// Appends its form in a receipt: the count of jobs, and then each key and `next`, as a size and words.
+    /// Appends the claim to the numbers of a receipt: the count of jobs, and then each job's key and `next`.
+    /// A key is stored as its size, followed by its bytes in words of eight.
     pub(crate) fn encode(&self, numbers: &mut Vec<i64>) {
         numbers.push(self.jobs.len() as i64);
         for key in self.jobs.iter().chain([&self.next]) {

@@ -149,7 +149,8 @@ impl ComputedPuts {
         Ok(is_done.then(|| Computed::Key(search.claimed.next.clone()).into()))
     }
 
-    /// Returns `None` if the key or the lease ID that it has tried is taken.
+    /// Makes one attempt to complete a put. Returns `None` if the key or the lease ID that it has tried is
+    /// taken, and the next call then tries the next one.
     fn attempt(
         &mut self,
         trees: &Trees,
@@ -295,7 +296,8 @@ fn counter(trees: &Trees, key: &[u8]) -> Result<Result<(i64, i64), Reject>, Page
     Ok(number.map(|number| (number, content.lease)).ok_or(Reject::NotANumber))
 }
 
-/// The next ID to try. It keeps the mark of a local lease, and the lowest bits, which name the shard.
+/// The lease ID to try if `id` is taken. Only the random bits change, so the ID still marks a local lease,
+/// and its lowest bits still name the same shard.
 fn lease_after(id: i64) -> i64 {
     let random = (1 << LOCAL_LEASE_RANDOM_BITS) - 1;
     id & !random | id.wrapping_add(SHARDS_MAX.into()) & random

@@ -8,14 +8,15 @@
 use api::{KeyRange, prefix_end};
 
 const RANGES_MAX: usize = 1_024;
-/// A longer key stands for all keys with the same beginning.
+/// A longer key is cut to this size, and its range then covers all keys with that prefix.
 const KEY_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeyCover {
     /// The first and the last key of each range.
     spans: Vec<(Vec<u8>, Vec<u8>)>,
-    /// A key that shares this many bytes with the last one joins its range.
+    /// A key joins the last range if it has a common prefix of this many bytes with that range's last
+    /// key. It is `None`, and no keys are joined, until there are more than `RANGES_MAX` ranges.
     joining_bytes: Option<usize>,
 }
 

@@ -45,7 +45,7 @@ impl ResponseMeter {
         self.failure.is_none()
     }
 
-    /// Returns the charge of a response that was given up and freed.
+    /// Gives the memory of a response back to the budget, after the response was given up and freed.
     pub(crate) fn release(&mut self, memory: &MemoryBudget) {
         assert!(self.is_over_budget());
         memory.resize(&mut self.charge, 0);

@@ -92,7 +92,8 @@ fn slot_and_tag(key: &[u8]) -> (usize, u32) {
     (hash as usize % CACHE_SLOTS, (hash >> 32) as u32)
 }
 
-/// Whether the keys are too many for the CPU cache, and all in memory.
+/// Whether prefetching pays off: the keys are too many for the CPU cache, and all pages are in
+/// memory.
 #[inline]
 pub(crate) fn is_worthwhile(trees: &Trees) -> bool {
     ENTRIES_MIN <= trees.keys.entries && trees.store.pager().is_complete()

@@ -49,7 +49,7 @@ pub(crate) struct PreflightContext {
     pub(crate) revision: i64,
     /// Deletions of at least this many keys use a range tombstone.
     pub(crate) range_tombstone_keys_min: u32,
-    /// The same for those in transactions, and those with `prev_kv`.
+    /// The same limit for deletions in transactions, and for deletions with `prev_kv`.
     pub(crate) wider_keys_min: u32,
 }
 
@@ -157,7 +157,8 @@ impl<'w> Walk<'w> {
         true
     }
 
-    /// If it `is_alone`, no operation of the entry follows it, and only ranges come before it.
+    /// Reads what the guards and both branches of a transaction would read. `is_alone` means that no
+    /// operation of the entry follows this transaction, and that only ranges come before it.
     fn txn(&mut self, txn: &TxnRequest<'_>, is_alone: bool) -> Result<bool, PageError> {
         for compare in &txn.compare {
             if !self.deletion(compare.key, compare.range_end)? {
@@ -182,7 +183,9 @@ impl<'w> Walk<'w> {
         Ok(true)
     }
 
-    /// A deletion that is not alone may still get a range tombstone, if the others change nothing.
+    /// Reads what a deletion would read. If it is large enough for a range tombstone, the pages of that cut
+    /// are read even if it is not alone, because the other operations may turn out to change nothing. Its
+    /// keys are skipped only if the cut is certain, and no `prev_kv` is wanted.
     fn delete(
         &mut self,
         delete: &DeleteRangeRequest<'_>,

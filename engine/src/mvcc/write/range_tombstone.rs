@@ -43,14 +43,15 @@ impl Trees {
         Ok(!delete.prev_kv && self.suits_range_tombstone(delete, keys_min)?)
     }
 
-    /// Whether a deletion that is its entry's last operation and only change uses one. It must cover at
-    /// least `keys_min` keys, and 0 disables range tombstones.
+    /// Whether a deletion uses a range tombstone, given that it is its entry's last operation and only
+    /// change. It must cover at least `keys_min` keys, and 0 disables range tombstones.
     pub(crate) fn suits_range_tombstone(
         &self,
         delete: &DeleteRangeRequest<'_>,
         keys_min: u32,
     ) -> Result<bool, PageError> {
-        // A cut can add a level to the tree, whereas deleting leaf by leaf merges pages.
+        // A cut can add a level to the tree, so a tree that is already tall is not cut. Deleting leaf by
+        // leaf merges pages instead.
         let is_full = self.range_tombstones.len() == RANGE_TOMBSTONES_MAX
             || CUT_HEIGHT_MAX <= self.keys.height.into();
         if keys_min == 0 || is_full || delete.range_end.is_empty() {

@@ -122,11 +122,11 @@ pub(crate) struct OpExecutor {
     /// Whether a range has taken more than one slice.
     is_long: bool,
     range: Option<RangeRead>,
-    /// The index of the range that reads the jobs of a claim, and those.
+    /// For a claim: the index of the range that reads its jobs, and the jobs that it has taken.
     pub(crate) jobs: Option<Box<(usize, Claimed)>>,
-    /// The keys that a revocation has detached.
+    /// The number of keys that a revocation has detached from its lease.
     detached: usize,
-    /// Those that it has deleted, if the entry's events are wanted.
+    /// Ranges that cover the keys which the revocation has deleted, if the entry's events are wanted.
     pub(crate) revoked: KeyCover,
     pace: LookAheadPace,
     /// Ranges to read after the entry is applied, each with its index in `responses`.
@@ -163,7 +163,8 @@ impl OpExecutor {
         context.position(self.changes)
     }
 
-    /// One slice; true when all operations are done. `keys_min` is that of range tombstones.
+    /// Runs one slice, and returns true when all operations are done. `keys_min` is the least number of keys
+    /// for which a deletion uses a range tombstone.
     pub(crate) fn step(
         &mut self,
         trees: &mut Trees,
@@ -224,8 +225,9 @@ impl OpExecutor {
         let is_range = |op: &&RequestOp<'_>| matches!(op, RequestOp::Range(_));
         let last_change = ops.iter().rposition(|op| !is_range(op));
         while let Some(op) = ops.get(self.slot) {
-            // A range can be deferred only if it sees a published state: the one before the entry's
-            // first change or after its last.
+            // A range can be deferred only if it sees a published state: the one before the entry's first
+            // change or after its last. For example, a range between two puts must see the first and not the
+            // second. No revision has that state, so the range is read now.
             let is_published = self.changes == 0 || last_change < Some(self.slot);
             let wants_response = context.wants_response && !self.meter.is_over_budget();
             let context = WriteContext { wants_response, ..context };

@@ -11,7 +11,8 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
 use crate::page::map::PageError;
 
-/// The versions of a batch. Their gaps are searched for together, so that the cache misses overlap.
+/// The most versions in a batch. Their gaps (`recent.rs`) are searched for together, so that the
+/// cache misses overlap.
 pub(super) const BATCH: usize = 64;
 /// Long keys or values end a batch at this size, while it is still in the CPU's cache.
 const BATCH_BYTES: usize = 16 << 10;
@@ -28,7 +29,8 @@ pub(super) struct Encoded {
     pub at: Position,
     /// Where its bytes begin.
     offset: usize,
-    /// What follows them: a long value and the lease, or nothing.
+    /// The digest of what follows those bytes: a long value and the lease. It is empty if the value
+    /// is among the bytes.
     pub rest: Digest,
 }
 

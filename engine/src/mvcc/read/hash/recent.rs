@@ -47,13 +47,15 @@ struct Chunk {
     filled: usize,
 }
 
-/// A put. A `Position` in it would add eight bytes of padding.
+/// The place of one put. Its position is stored as two fields, because a `Position` would add eight bytes
+/// of padding.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     main: i64,
     sub: u32,
     is_gap: bool,
-    /// The put, unless it is a gap, and the versions up to the next slot.
+    /// The digest of the put and of the versions after it, up to the next slot. While the slot is a gap,
+    /// it covers only those later versions.
     digest: Digest,
 }
 
@@ -116,7 +118,8 @@ impl Recent {
         *last = last.then(digest);
     }
 
-    /// Fills the gaps of the encoder's batch. `frees_memory` is worth its time while more gaps will come.
+    /// Fills the gaps of the encoder's batch. With `frees_memory`, chunks then drop their filled slots.
+    /// That is worth its time only while more gaps will be added.
     pub(super) fn fill(&mut self, encoder: &Encoder, frees_memory: bool) {
         let (chunks, batch) = (self.chunks.make_contiguous(), encoder.batch());
         let (mut filled_chunks, mut done) = ([0; BATCH], 0);
@@ -185,7 +188,8 @@ fn search<T>(
         for ((Encoded { at, .. }, list), found) in batch.iter().zip(lists).zip(&mut found) {
             let probe = (*found + step).min(list.len() - 1);
             let Position { main, sub } = position(&list[probe]);
-            // A comparison of the positions would compile to a branch.
+            // This equals `position <= at`, written as arithmetic because that comparison would compile
+            // to a branch.
             let is_reached = main < at.main + i64::from(sub <= at.sub);
             *found = select_unpredictable(is_reached, probe, *found);
         }

@@ -1,7 +1,8 @@
 //! Counts the keys of a range that a read has not passed, because its limit stopped it. Of three methods,
 //! it takes the one that reads the fewest entries:
 //!
-//! - It corrects the number of keys that are live now by the events since the read's revision.
+//! - It corrects the number of keys that are live now by the events since the read's revision. For example,
+//!   if 1,000 keys are live, and 3 were created and 1 was deleted since, the count is 998.
 //! - It scans the keys.
 //! - It scans the keys that a count in `remembered.rs` leaves out.
 //!
@@ -36,7 +37,8 @@ pub(super) struct Count {
 enum Method {
     Events {
         next: Position,
-        /// Whether it has caught up with the events once. It may have to do so again.
+        /// Whether the count has reached the newest event once. It may have to do so again, if it then waits
+        /// for a page and more events arrive.
         has_reached_last: bool,
         ahead: EventsAhead,
     },
@@ -66,7 +68,8 @@ impl Count {
             scan.start_at(&start);
             Method::Keys { scan, end }
         };
-        // Since later changes exist, no entry in progress can add to those that the read sees.
+        // Only a costly count is remembered or looked up. That is safe: it has events that the read does not
+        // see, so no entry in progress can still add to the state that the read does see.
         let is_costly = CHEAP_ENTRIES_MAX < events.min(keys);
         let known = is_costly.then(|| trees.counts.find(first_unseen, &range)).flatten();
         let (counted, method) = match known {

@@ -7,7 +7,8 @@ use crate::mvcc::write::claim::Claimed;
 use crate::page::map::PageError;
 
 impl RangeRead {
-    /// Makes a new read return these jobs. It has more if the claim says where to continue.
+    /// Makes a new read return these jobs. The response has `more` set if the claim says where to
+    /// continue.
     pub(crate) fn of_jobs(self, claimed: &Claimed) -> RangeRead {
         RangeRead { jobs: Some(Box::new(claimed.clone())), ..self }
     }
@@ -18,7 +19,8 @@ impl RangeRead {
         trees: &Trees,
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
-        // They are lent out, so that gathering may change the rest.
+        // The jobs are moved out of `self` for the call, so that `gather_key` can borrow `self`
+        // mutably.
         let claimed = self.jobs.take().expect("the read is of jobs");
         let count = self.matched;
         budget.spend(1);

@@ -1,4 +1,5 @@
 //! Lets a range read list one level: it returns a folder in place of the keys in it, and skips those.
+//! For example, with the delimiter `/`, the keys `a/1`, `a/2` and `b` are listed as `a/` and `b`.
 //!
 //! Invariant: a folder costs one search, however many keys it has.
 
@@ -35,7 +36,7 @@ impl RangeRead {
         trees: &Trees,
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
-        // These are lent out, so that the visits may change the rest.
+        // These are moved out of `self` for the slice, so that the closure can borrow `self` mutably.
         let owned = self.level.take().expect("the read lists a level");
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
         let level =

@@ -1,5 +1,6 @@
-//! Remembers how many keys were left after recent pages of lists at old revisions, so that the next page
-//! need not count them again.
+//! Remembers counts of keys for clients that read a range in several requests at one old revision. Each
+//! response must count the whole rest of the range. For example, a request for 500 of 10,000 keys counts
+//! the other 9,500. The next request covers exactly those, so it need not count them again.
 //!
 //! Invariants:
 //! - A count is of a state that no entry can change. It holds until the trees are replaced.
@@ -50,8 +51,8 @@ impl RememberedCounts {
         Some((*count, gap))
     }
 
-    /// Remembers the count of what a page has left of `range`. It replaces those that the page has passed,
-    /// so that a list needs one.
+    /// Remembers that `rest`, the part of `range` that a response has not returned, has `count` keys. This
+    /// replaces the counts from the client's earlier requests, so that each client needs only one.
     pub(super) fn insert(&self, first_unseen: Position, range: &Span, rest: &Span, count: i64) {
         let Some(others_bytes_max) = SIZE_BYTES_MAX.checked_sub(size_bytes_of(rest)) else {
             return;

@@ -1,6 +1,8 @@
 //! Lets a range read in descending key order skip the keys that its limit excludes. It scans *windows*
-//! from the end of its range to the start, each twice as large as the last, until it has a row more
-//! than its limit. Each window is an ordinary forward scan, which reads ahead, and whose rows are sorted.
+//! from the end of its range to the start, each twice as large as the last, until it has a row more than
+//! its limit. For example, a limit of 10 scans the last 11 keys. If a filter rejects some of them, the 22
+//! keys before those follow. Each window is an ordinary forward scan, which reads ahead, and whose rows
+//! are sorted.
 //!
 //! Invariant: the windows adjoin. Where one begins affects only the work, never the result.
 
@@ -33,7 +35,8 @@ impl Tail {
         size_of::<Tail>() + self.window.size_bytes()
     }
 
-    /// The key from which one of the trees has enough keys for the window, unless none has more.
+    /// The start of the next window: the highest key from which one of the trees has `keys` keys up to
+    /// the window's end. Returns `None` if no tree has more than that left in the range.
     fn find_start<'s>(
         &self,
         trees: &'s Trees,

@@ -21,7 +21,8 @@ pub(super) struct Merge {
     readers: Vec<RunReader>,
     /// The next position of each reader, with the reader's index.
     heads: BinaryHeap<Reverse<(Position, usize)>>,
-    /// The readers whose next position is unknown. A job in progress is that of the last.
+    /// The readers whose next position is unknown. If a read of the file is in progress, it is for
+    /// the last of them.
     unknown: Vec<usize>,
 }
 

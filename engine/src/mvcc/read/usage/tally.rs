@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-/// A listed key is cut to this size, and no longer prefix is listed.
+/// A listed key is cut to this size. A prefix that is longer than this is not listed.
 pub const KEY_BYTES_MAX: usize = 1024;
 
 /// How the keys under a prefix are divided, as paths are into directories.
