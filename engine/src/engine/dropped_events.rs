@@ -88,7 +88,9 @@ impl Engine {
         }
     }
 
-    /// Adds more events of the compact revision to `weight`, which begins again if it is of an earlier one.
+    /// Estimates the space that dropping the events of the compact revision would free. Each call adds events
+    /// to `weight` until the budget is spent, and the next call continues there. If the compact revision has
+    /// risen since the last call, the sum begins again, because it was of other events.
     pub fn weigh_events(
         &self,
         weight: &mut EventsWeight,

@@ -51,14 +51,18 @@ impl RaftNode {
         self.peers.values().any(|it| it.offer_sent.max(self.log.commit()) < it.offer_wanted)
     }
 
-    /// Offers what the follower waits for, as far as it has been sent and is durable here.
+    /// Sends the follower `to` a commit offer, if it waits for one. The offer covers only entries that
+    /// were sent to it and are durable on this leader, because the follower's copy must complete a
+    /// quorum. For example, if it waits for entry 12, and this leader has sent 12 but synced only 10,
+    /// the offer is for 10.
     pub(super) fn maybe_send_offer(&mut self, to: ReplicaId, progress: &mut Progress) {
         let durable = self.log.unstable.persisted();
         let index = progress.offer_wanted.min(progress.next.previous()).min(durable);
         let is_useful = progress.offer_sent.max(self.log.commit()) < index
             && progress.state == ProgressState::Replicate
             && !progress.disk.is_stuck;
-        // This includes the first entry of the term, so all uncommitted entries are of this term.
+        // No configuration change may be pending. A new leader counts the first entry of its term as
+        // one, so once this holds, all uncommitted entries are of this term.
         let is_settled = self.pending_configuration <= self.log.applied();
         if is_useful && is_settled && self.is_quorum_with(to) {
             progress.offer_sent = index;

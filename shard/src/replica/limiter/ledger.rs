@@ -89,7 +89,9 @@ impl Ledger {
         &mut self.open(id).held[limit as usize]
     }
 
-    /// Forgets the counts of watches, which miss those that a user created without a limit.
+    /// Forgets each account's count of watches, so that the next check of a limit counts them again.
+    /// Call this when the policy changes. A count rises only while its account has a limit on watches,
+    /// so it would miss the watches that were created without one, and let the user exceed a new limit.
     pub fn forget_watches(&mut self) {
         self.accounts.values_mut().for_each(|account| account.watches_max = None);
     }
