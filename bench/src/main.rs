@@ -1,7 +1,7 @@
 //! `corestone-bench`: compares corestone with etcd, and runs single loads. This file only parses
 //! the command line and chooses the exit status.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

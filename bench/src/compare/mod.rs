@@ -7,7 +7,7 @@
 //! - However a run ends, its clusters are ended or cleaned, and the finished jobs are written.
 //! - A run that measured nothing leaves an earlier report in the same directory alone.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 mod arguments;
 mod burst;

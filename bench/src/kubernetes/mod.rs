@@ -8,7 +8,7 @@
 //! - Both servers get the same CPUs, memory limit, disk, data and due times.
 //! - A trial is printed and saved when it ends, so a later failure loses nothing.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 mod api_server;
 mod arguments;

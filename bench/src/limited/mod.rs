@@ -24,7 +24,7 @@
 //! - A phase is printed and saved when it ends, so a later failure loses nothing.
 //! - No two loads of a run choose the same sequence of random keys.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 mod catch_up;
 pub mod large;

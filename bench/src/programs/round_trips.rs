@@ -3,7 +3,7 @@
 //!
 //! Invariant: a failed call or a change of leader fails the run.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a measurement that does not count every key fails the run.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 use std::time::{Duration, Instant};
 

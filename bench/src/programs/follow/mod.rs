@@ -4,7 +4,7 @@
 //!
 //! Invariant: a hash that differs, or that cannot be compared, fails the run.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 mod samples;
 

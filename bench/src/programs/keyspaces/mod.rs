@@ -4,7 +4,7 @@
 //!
 //! Invariant: a figure that could not be measured never meets its goal.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 mod calls;
 mod idle;

@@ -5,7 +5,7 @@
 //! - Both servers get the same gRPC calls, and each round gets a new member.
 //! - A quiet call's latency counts from the time at which it was due.
 //!
-//! Source: docs/reference/bench.md.
+//! Source: bench/README.md.
 
 use std::path::PathBuf;
 use std::time::Duration;
