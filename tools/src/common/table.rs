@@ -1,13 +1,12 @@
 //! Draws tables as etcdctl and etcdutl do.
 
-use comfy_table::{Cell, CellAlignment, LineStyle, Table, presets};
+use comfy_table::{Cell, CellAlignment, ContentLineStyle, LineStyle, Table, TableStyle};
 use member::base::safe_text::escaped_controls;
 
 /// Draws a table with centred headings and right-aligned cells. Its last line has no ending.
 pub(crate) fn draw_table(columns: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table
-        .load_style(presets::UTF8_FULL_CONDENSED.with_solid_inner_borders().header_separator(RULE));
+    table.load_style(STYLE);
     let names = || columns.iter().map(|name| escaped_controls(name));
     let cell =
         |text: String| Cell::new(escaped_controls(&text)).set_alignment(CellAlignment::Right);
@@ -20,4 +19,9 @@ pub(crate) fn draw_table(columns: &[&str], rows: impl IntoIterator<Item = Vec<St
     table.to_string()
 }
 
-const RULE: LineStyle = LineStyle::new('├', '─', '┼', '┤');
+const STYLE: TableStyle = TableStyle::new()
+    .top_border(LineStyle::new('┌', '─', '┬', '┐'))
+    .header_lines(ContentLineStyle::new('│', '│', '│'))
+    .header_separator(LineStyle::new('├', '─', '┼', '┤'))
+    .content_lines(ContentLineStyle::new('│', '│', '│'))
+    .bottom_border(LineStyle::new('└', '─', '┴', '┘'));

@@ -143,9 +143,9 @@ pub(crate) enum InspectError {
     ForeignWal { wal: PathBuf, data: PathBuf },
     /// The file is not a member's report.
     #[error(
-        "{0} is not a report that this release reads; write it with `corestone inspect report`"
+        "{0} is not a report that this release reads ({1}); write it with `corestone inspect report`"
     )]
-    NoReport(PathBuf),
+    NoReport(PathBuf, String),
     /// The logs of two members say nothing about each other.
     #[error("{0} and {1} cannot be compared, because {2}; leave one out")]
     Incomparable(PathBuf, PathBuf, &'static str),

@@ -81,7 +81,11 @@ fn read_text(values: &mut Values, text: &str) -> Result<(), String> {
     match yaml::parse(text)? {
         Node::Null => Ok(()),
         Node::Mapping(mapping) => read_mapping(values, "", &mapping),
-        _ => Err("the top level must be a mapping, with lines such as `name: m1`".to_owned()),
+        _ => {
+            Err("the top level must be a mapping, with lines such as `name: m1`; put an ordinary \
+                  space after each colon, and begin a comment with #"
+                .to_owned())
+        }
     }
 }
 

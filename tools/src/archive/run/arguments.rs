@@ -13,6 +13,7 @@ use member::remote::grpc_client::Endpoint;
 use crate::archive::error::{ArchiveError, failed};
 use crate::archive::group::Selector;
 use crate::common::security::SecurityArguments;
+use crate::common::terminal::warn;
 
 #[derive(Debug, Args)]
 pub(in crate::archive) struct RunArguments {
@@ -96,7 +97,14 @@ fn named_endpoint(text: &str) -> Result<(String, Endpoint), String> {
 pub(super) fn read_users(path: &Path) -> Result<BTreeMap<String, Credentials>, ArchiveError> {
     let unusable = |cause: String| failed(format_args!("cannot use {}", path.display()), cause);
     let text = member::base::input::read_text(path).map_err(|error| unusable(error.to_string()))?;
-    parse_users(&text).map_err(|line| unusable(format!("line {line} is not NAME=USER:PASSWORD")))
+    let users = parse_users(&text)
+        .map_err(|line| unusable(format!("line {line} is not NAME=USER:PASSWORD")))?;
+    for (keyspace, _) in users.iter().filter(|(_, it)| it.password.trim() != it.password) {
+        warn(&format!(
+            "the password for {keyspace} in --keyspace-users begins or ends with white space, which is part of it"
+        ));
+    }
+    Ok(users)
 }
 
 /// The error is the number of an invalid line.
@@ -108,7 +116,8 @@ fn parse_users(text: &str) -> Result<BTreeMap<String, Credentials>, usize> {
             Credentials { name: name.trim().to_owned(), password: password.to_owned() };
         Some((keyspace_name(keyspace.trim()).ok()?, credentials))
     };
-    let lines = text.lines().zip(1..);
+    let text = text.replace("\r\n", "\n");
+    let lines = text.split(['\r', '\n']).zip(1..);
     let lines = lines.filter(|(line, _)| !line.trim().is_empty() && !line.trim().starts_with('#'));
     lines.map(|(line, number)| parse(line).ok_or(number)).collect()
 }
@@ -122,6 +131,7 @@ mod tests {
         let users = parse_users("# users\r\n\r\norders = root:a=b:c\r\n").unwrap();
         let expected = Credentials { name: "root".to_owned(), password: "a=b:c".to_owned() };
         assert_eq!(users, BTreeMap::from([("orders".to_owned(), expected)]));
+        assert_eq!(parse_users("# users\rorders=root:a=b:c\r"), Ok(users));
         assert_eq!(parse_users("orders=root:x\nroot:secret\n"), Err(2));
     }
 }

@@ -108,12 +108,13 @@ impl Report {
             return Report::of_directory(path, None);
         }
         let text = read_text(path).map_err(|error| ReadError::Unreadable(path.into(), error))?;
-        let report = serde_json::from_str(&text).ok();
+        let refused = |reason: String| InspectError::NoReport(path.into(), reason);
+        let report = serde_json::from_str(&text).map_err(|error| refused(error.to_string()))?;
         let is_valid = |report: &Report| {
             report.format == FORMAT
                 && report.groups.first().is_some_and(|it| it.kind == Kind::Default)
         };
-        report.filter(is_valid).ok_or_else(|| InspectError::NoReport(path.into()))
+        Some(report).filter(is_valid).ok_or_else(|| refused("it has another format".to_owned()))
     }
 
     /// This member's copy of the same group as `other`.
