@@ -91,6 +91,8 @@ fn a_sharded_keyspace_matches_a_model_through_a_killed_leader() {
         let settings = KeyspaceOptions { shards: SHARDS, ..KeyspaceOptions::default() };
         let default = Client::connect_with(options.clone()).await.unwrap();
         default.keyspace_create("jobs", settings).await.unwrap();
+        // A client passes over a member that does not know the leader of every shard yet.
+        ctl(cluster.member(0)).ok("cluster check --wait=1m");
         let mut options = options.in_keyspace("jobs");
 
         // A client that knows one member finds each leader at its advertised URL.
