@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 import contents
 
 TESTED_SECTIONS = ["Start", "Move from etcd", "Recover"]
-TESTED_PAGES = ["docs/growing.md", "docs/upgrading.md"]
+TESTED_PAGES = ["docs/growing.md", "docs/upgrading.md", "CHANGELOG.md"]
 HEADING_OR_BLOCK = re.compile(
     r"^#+ (?P<heading>[^\n]+)"
     r"|^ *(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<code>.*?)\n *(?P=fence)$"
@@ -90,7 +90,7 @@ def all_examples():
 
 def under(page, heading):
     """Returns the examples between this heading and the next."""
-    path = f"docs/{page}.md"
+    path = contents.resolve(contents.INDEX, f"{page}.md")
     found = [example for example in parse(path, contents.read(path)) if example.heading == heading]
     assert found, f'{path} has no example under "{heading}"'
     return found

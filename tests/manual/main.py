@@ -9,11 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 import examples
 import hosts
 from not_run import NOT_RUN
-from scenarios import damage, kubernetes, move, operate, recover, start
+from scenarios import damage, kubernetes, move, operate, recover, start, upgrade
 
 SCENARIOS = {
     name.removeprefix("test_"): function
-    for module in [kubernetes, damage, start, move, operate, recover]
+    for module in [kubernetes, damage, start, move, operate, recover, upgrade]
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if name.startswith("test_")
 }

@@ -1,7 +1,9 @@
 """What several scenarios need: running members, and data to look for afterwards."""
 
 import json
+import os
 import signal
+from pathlib import Path
 
 from examples import under
 from hosts import Host
@@ -83,3 +85,10 @@ def copy_directory(host):
 
 def put_copy_back(host):
     host.run("rm -r /var/lib/corestone/data && mv copy /var/lib/corestone/data")
+
+
+def install_previous(host):
+    """Provides the last release's program as ./previous."""
+    last = (Path(__file__).parents[1] / "releases.txt").read_text().splitlines()[-1].split()[0]
+    releases = Path(os.environ["CORESTONE_TEST_RELEASES"]).resolve()
+    (host.home / "previous").symlink_to(releases / f"corestone-{last}")

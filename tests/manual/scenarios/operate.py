@@ -1,14 +1,13 @@
 """Growing a keyspace, upgrading, and going back."""
 
-import os
 import shlex
 from dataclasses import replace
-from pathlib import Path
 
 from examples import under
 from hosts import Host
 from situations import (
     SINGLE_MEMBER,
+    install_previous,
     read,
     read_two_keyspaces,
     write,
@@ -58,11 +57,6 @@ def test_growing():
     other.start(reachable_member(other)).ready()
     host.run(*under("growing", "Move a keyspace to another cluster"))
     assert keys(other, "events") == ["events/1."]
-
-
-def install_previous(host):
-    last = (Path(__file__).parents[2] / "releases.txt").read_text().splitlines()[-1].split()[0]
-    (host.home / "previous").symlink_to(Path(os.environ["CORESTONE_TEST_RELEASES"]).resolve() / f"corestone-{last}")
 
 
 def test_going_back():
