@@ -6,6 +6,44 @@
 // error matches [ErrOutcomeUnknown].
 //
 // Structs may gain fields, so name the fields in their literals.
+//
+// # Failures
+//
+// The client leaves a member that fails, as described in docs/rust-client.md. It has no request
+// timeout, so without a deadline, a write waits for as long as there is no leader. It repeats:
+//
+//   - any request that had not been sent when the connection failed, or that a member dropped while
+//     shutting down;
+//   - reads and lease renewals whose connection failed, whose member the client has left, or that a
+//     member refused as unavailable;
+//   - a request that the member refused because the connection must authenticate again;
+//   - a write of keys, a grant or a revocation that may have taken effect. The call returns the
+//     write's first result.
+//
+// It returns all other refusals to the caller, including temporary ones such as "etcdserver: too
+// many requests". For any refusal, [errors.As] gives an [*Error] with the gRPC code and etcd's
+// message. Once the context has ended, the error matches [context.Canceled] or
+// [context.DeadlineExceeded].
+//
+// # Restored and replaced clusters
+//
+// The client does not move to another cluster, such as a cluster that has taken over a member's
+// address. The exception is a restore or the cut-over to a standby. The client moves when most of its
+// endpoints lead to one new cluster, and no endpoint leads to a serving member of the old cluster.
+//
+// Before a watch resumes, the member must prove that it has the history that the watch has
+// delivered. A watch that is created after the move has no such proof for the revision that it starts
+// from. A member keeps this proof for the writes of its last 32 leaders. A watch whose last event is
+// older notices a restore only if the cluster is another one, or the revision is lower.
+//
+// # Shards
+//
+// The same [Client] works with any number of shards. With several, it connects to the core that leads
+// each shard, merges ranges and watches, and grants a lease in every shard. A [Cursor] has one
+// revision per shard.
+//
+// A transaction must stay in one shard, so give its keys the same tag, as in {ann}/name and
+// {ann}/city. The guarantee of each request is listed in docs/rust-client.md.
 package corestone
 
 import (

@@ -11,6 +11,11 @@ import (
 var (
 	// ErrOutcomeUnknown marks a write that may have taken effect, or may still do so. A write
 	// that fails with any other error has changed nothing.
+	//
+	// Make the write conditional if you may have to repeat it. The outcome is unknown if the context
+	// ends first; if the cluster was replaced, the user or its access changed, or the cluster forgot
+	// the client before the write was repeated; or if the client does not repeat this kind of write.
+	// If the error says that the write was applied, only its response is missing, so do not repeat it.
 	ErrOutcomeUnknown = errors.New("the write may still take effect")
 	// ErrClosed says that the client or the watch was closed.
 	ErrClosed = errors.New("corestone: closed")

@@ -20,6 +20,11 @@ type renewal struct {
 // deadline has passed. It calls renewed, which may be nil and must not block, after each renewal.
 //
 // A [Session] does this in the background.
+//
+// Resharding splits a lease of one shard if its keys go to several. KeepAlive needs every shard once
+// two have renewed such a lease. Before that, and in [Client.Renew], one shard's success counts if no
+// other confirms the lease. The keys in the others may then expire, so give keys with different tags
+// a lease from [Client.Grant].
 func (c *Client) KeepAlive(ctx context.Context, lease Lease, renewed func(Lease)) error {
 	ctx, cancel := within(ctx, c.ctx)
 	defer cancel(nil)

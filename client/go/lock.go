@@ -11,6 +11,12 @@ import (
 //
 // A process can be paused just after it has checked its lock. Protect writes to the store with
 // [Lock.Compare], and writes elsewhere with [Lock.Token].
+//
+// In a sharded keyspace, the comparison can guard only the keys that have the lock's tag. To guard
+// writes in every shard, use [Client.Fenced].
+//
+// Tokens keep rising after a restore. If a restore happens within a session's time to live, it can
+// bring back the key of a lock that the session has released. That key then stays until the session ends.
 type Lock struct {
 	place *place
 	token int64

@@ -42,6 +42,10 @@ type Event struct {
 //
 // The member pauses a watch that has 4 MiB of unread events. The events of one revision come in one
 // response, of up to 1 GiB. If the cluster was restored, the watch ends with [ErrCompacted].
+//
+// A watch of a quiet key keeps its place through compactions, because the client asks for its
+// progress regularly. If its member is lost, the watch can resume as long as about the last 5 s of
+// history are kept, or 30 s if the keyspace has just been idle.
 type Watch struct {
 	client  *Client
 	request WatchRequest
@@ -174,7 +178,8 @@ func (w *Watch) Header() Header {
 }
 
 // Cursor covers the responses that Next has returned, so another watch can continue After it.
-// In a shard without events, only progress notifications move it.
+// In a shard without events, only progress notifications move it. Set ProgressNotify if you store
+// cursors, so that compaction does not overtake them.
 func (w *Watch) Cursor() Cursor {
 	w.mu.Lock()
 	defer w.mu.Unlock()

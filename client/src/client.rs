@@ -41,8 +41,10 @@ use crate::watch_stream::WatchStream;
 /// - [`Error::Protocol`]: the server's response was invalid.
 ///
 /// A write of keys, a grant or a revocation is repeated until it has a result or its time is up, and
-/// takes effect at most once. A write that failed may still have taken effect; check [`Error::is_outcome_unknown`]. A request
-/// may also take effect after its future has been dropped.
+/// takes effect at most once. A write that failed may still have taken effect; check [`Error::is_outcome_unknown`].
+///
+/// When a read of keys or a write times out, or its future is dropped, the server cancels it within
+/// 0.5 s. A write that has already reached the leader may still take effect.
 #[derive(Clone)]
 pub struct Client {
     handle: Arc<Handle>,

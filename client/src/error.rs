@@ -74,12 +74,25 @@ pub enum Error {
 impl Error {
     /// Whether a write that failed with this error may still have taken effect.
     ///
-    /// If this returns true, repeat the write only if it is safe to apply twice, or read first to
-    /// find out what happened.
+    /// Such a write may also take effect later. Repeat it only if it is safe to apply twice, or make it
+    /// conditional from the first attempt on. For example, a transaction that puts a key only if its
+    /// create revision is 0 cannot overwrite a later change.
     ///
     /// It is true for [`Error::Disconnected`], [`Error::Timeout`] and [`Error::Protocol`], and for
     /// an [`Error::Status`] with the code 1 (canceled), 2 (unknown), 4 (deadline exceeded) or 14
     /// (unavailable).
+    ///
+    /// The client repeats writes by itself, so an outcome is unknown only in these cases:
+    /// - The [request timeout](crate::Options::request_timeout) has passed. Raise it above the longest
+    ///   outage that you want to wait out.
+    /// - Before the write was repeated, the cluster was replaced, the user or its access changed, or the
+    ///   cluster forgot the client (see docs/reference/limits.md). Read the keys.
+    /// - The write was applied, but the key-values of its response do not fit in memory, or were
+    ///   compacted before the repeat. The error says so. Do not retry the write.
+    /// - The client does not repeat this kind of write, such as a compaction or a change of members, or
+    ///   the response is invalid. Check the write's effect.
+    /// - A deletion, revocation or compaction succeeded in only some shards. The error says so. Repeat
+    ///   it to finish.
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
             Error::Disconnected | Error::Timeout | Error::Protocol(_) => true,

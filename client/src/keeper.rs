@@ -67,6 +67,10 @@ impl Client {
     /// If another client granted the lease, this client does not know how long it has left. The
     /// keeper then begins as [`LeaseState::Retrying`], until its first renewal succeeds.
     ///
+    /// When a renewal is late or would wait behind other data, the client opens a second connection, to
+    /// another member if there is one, and keeps it for renewals. With default timeouts on the members, a
+    /// time to live of 10 s outlasts the failure of any one of three members.
+    ///
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
@@ -116,6 +120,9 @@ impl LeaseKeeper {
 
     /// The earliest moment at which the lease can expire. Each renewal moves it forward, and it is in the
     /// past once the lease is known to have ended. It does not foresee a revocation.
+    ///
+    /// The state is never [`LeaseState::Alive`] after that moment. Deadlines use the monotonic clock,
+    /// which stands still while the whole machine is suspended.
     pub fn deadline(&self) -> std::time::Instant {
         self.view.0.borrow().deadline.into_std()
     }

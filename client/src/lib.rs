@@ -36,14 +36,38 @@
 //! # Connections and retries
 //! All requests and watches of a client share one connection. Concurrent requests are batched into
 //! one write and may complete in any order. When the connection fails, or its member is silent, has no
-//! leader or is a learner, the client moves to another member of the same cluster, and:
-//! - reads, and requests that had not been sent, are retried;
-//! - writes are repeated too, and take effect at most once;
-//! - watches resume after the last revision that they delivered, or end with [`Error::Compacted`] if the
-//!   cluster no longer has that history.
+//! leader or is a learner, the client moves to another member of the same cluster. Watches resume after
+//! the last revision that they delivered, or end with [`Error::Compacted`] if the cluster no longer has
+//! that history.
 //!
 //! Every request ends within [`Options::request_timeout`]. [`Options`] also bounds the requests in
 //! flight, the unsent bytes and the unread events of each watch.
+//!
+//! Within the request timeout, the client retries by itself:
+//! - any request that had not been sent when the connection failed, or that a server dropped while
+//!   shutting down;
+//! - reads and lease renewals whose connection failed, or whose member the client has left;
+//! - once, a request that the server refused because the connection must authenticate again;
+//! - a write of keys, a grant or a revocation that may have taken effect. It is applied at most once,
+//!   and the call returns its first result.
+//!
+//! The client returns all other server errors to the caller, including temporary ones such as
+//! `etcdserver: too many requests`. [`Error::is_outcome_unknown`] says when a write that has failed
+//! may still have taken effect.
+//!
+//! # Restored and replaced clusters
+//! The client does not move to another cluster, such as a cluster that has taken over a member's
+//! address. The exception is a restore or the cut-over to a standby. The client moves when most of its
+//! endpoints lead to one new cluster, and no endpoint leads to a serving member of the old cluster.
+//!
+//! Before a watch resumes, the member must prove that it has the history that the watch has
+//! delivered. If the cluster was restored or rebuilt, the watch ends with [`Error::Compacted`], and
+//! each [`LockGuard`] checks its lock again. A watch that is created after the move has no such proof
+//! for the revision that it starts from.
+//!
+//! A member keeps this proof for the writes of its last 32 leaders. A watch whose last event is older
+//! notices a restore only if the cluster is another one, or the revision is lower. The repository's
+//! docs/format/wire.md has the exact rules.
 //!
 //! # Counters, queues and listings
 //! [`Client::add`], [`Client::append`], [`Client::put_with_ttl`] and [`Client::list`] each take one call.
@@ -136,8 +160,3 @@ pub use watch_stream::WatchStream;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust-client.md")]
 struct Manual;
-
-/// Compiles the examples in the reference.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/reference/rust-client.md")]
-struct Reference;

@@ -20,6 +20,10 @@ use crate::watch::WatchMessage;
 /// The messages of one watch. Created by [`Client::watch`](crate::Client::watch). Dropping the
 /// stream cancels the watch.
 ///
+/// A watch of a quiet key keeps its place through compactions, because the client asks for its
+/// progress regularly. If its member is lost, the watch can resume as long as about the last 5 s of
+/// history are kept, or 30 s if the keyspace has just been idle.
+///
 /// It also implements the `Stream` trait of the `futures` crate.
 pub struct WatchStream {
     /// Keeps the client's connection open while the stream exists.
@@ -77,7 +81,7 @@ impl WatchStream {
 
     /// Makes the watch end with `etcdserver: no leader` (code 14) once the client has looked in vain for a
     /// member with a leader for [`keep_alive_interval`](crate::Options::keep_alive_interval). Without
-    /// this, it waits silently for one.
+    /// this, it waits silently for one. With the default options, the watch ends within about 7 s.
     pub fn require_leader(&self) {
         self.shared.require_leader(self.key);
     }

@@ -1,5 +1,52 @@
 // Package etcdadapter runs a program that was written for etcd's client over corestone's binary
-// protocol. Replace clientv3.New with [New]. The differences are listed in docs/reference/go-client.md.
+// protocol. Replace clientv3.New with [New]. The sections below list the differences from etcd's client.
+//
+// # Protocols
+//
+// KV, Watcher and Lease use the binary protocol, at one member at a time. Cluster, Auth and
+// Maintenance still use gRPC, and so do clientv3.NewKV, NewWatcher and NewLease.
+//
+// At an endpoint without the binary protocol, calls wait as for an unreachable endpoint, and the
+// client logs the reason.
+//
+// # Configuration
+//
+//   - DialOptions that only tune gRPC, such as WithBlock or WithKeepaliveParams, apply to the calls
+//     that still use gRPC. So does WithDefaultCallOptions, so put no credentials there. Credentials,
+//     dialers, resolvers, interceptors and stats handlers are refused, with an error that names the
+//     option.
+//   - gRPC's message sizes, keep-alive and retry settings apply only to the calls that use gRPC.
+//   - Token is refused, and so is metadata with a token or a keyspace.
+//   - SetEndpoints, Sync and AutoSyncInterval take effect within a second.
+//
+// # Keyspaces
+//
+//   - Choose a keyspace by its port, or by its host name if TLS reaches the member.
+//   - [New] refuses endpoints whose host names stand for different keyspaces. If SetEndpoints is
+//     given such endpoints, the calls that use gRPC fail, and the others keep the earlier endpoints.
+//   - The calls of a keyspace with several shards are refused.
+//   - A keyspace that is dropped and created again needs a new client.
+//
+// # Failures
+//
+// A write whose member fails is repeated until its context ends, also under WithRequireLeader, and
+// applies at most once.
+//
+// Under WithRequireLeader, calls fail with ErrNoLeader at a member without a leader, which costs a
+// serializable read one more round trip. A learner and an impaired member (see docs/format/wire.md)
+// count as having no leader. Watches and renewals first look for another member, and end if they find
+// none for about 3 s. They also end if no member is reachable.
+//
+// # Watches, leases and streams
+//
+//   - If the member refuses a watch, its Err is one of rpctypes or else a gRPC status, where etcd's
+//     client has the plain text.
+//   - WithFragment is always on.
+//   - A watch that is not read is paused instead of buffered without limit, so a compaction can
+//     overtake it.
+//   - KeepAlive counts the time to live from when a renewal was sent, so its channel closes before
+//     the lease can expire.
+//   - GetStream behaves like [corestone.Client.Scan].
 package etcdadapter
 
 import (

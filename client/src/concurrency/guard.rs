@@ -23,6 +23,9 @@ use crate::txn::Compare;
 /// A process can be paused just after it has checked its guard. Protect writes to the store with
 /// [`LockGuard::comparison`], or with [`ShardedClient::fenced`](crate::ShardedClient::fenced) outside the
 /// lock's shard. Protect writes to other systems with [`LockGuard::fencing_token`].
+///
+/// If a restore happens within a session's time to live, it can bring back the key of a lock that the
+/// session has released. That key then stays until the session ends.
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     session: Session,
@@ -58,6 +61,8 @@ impl LockGuard {
     ///
     /// Send it with each write to another system, and let that system refuse a lower token than it
     /// has already seen.
+    ///
+    /// Tokens keep rising after a restore, because a restore raises the revision.
     pub fn fencing_token(&self) -> i64 {
         self.holder.kv().create_revision
     }

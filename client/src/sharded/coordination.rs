@@ -104,6 +104,8 @@ impl ShardedClient {
     /// [`Client::list`](crate::Client::list), from all shards that can have some. Each shard is read at its
     /// own moment, which the cursor records.
     ///
+    /// A folder is transferred by every shard that has keys in it.
+    ///
     /// # Errors
     /// [`Error::Status`] with code 3 (invalid argument) if a listing of several shards has a revision. See
     /// also [`Client::list`](crate::Client::list).

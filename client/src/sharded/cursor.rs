@@ -17,6 +17,11 @@ use crate::response::ResponseHeader;
 /// returned it did not involve the shard. The text form lists the revisions in the order of the
 /// shards, separated by commas.
 ///
+/// A range, a listing and a deletion of a range return a cursor. Pass it to
+/// [`range_at`](crate::ShardedClient::range_at) or [`list_at`](crate::ShardedClient::list_at) to read
+/// the next page at the same revisions, to [`watch_after`](crate::ShardedClient::watch_after) to get
+/// the later changes, or to [`compact`](crate::ShardedClient::compact) to discard the earlier history.
+///
 /// ```
 /// use corestone_client::Cursor;
 ///

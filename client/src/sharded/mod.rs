@@ -46,7 +46,8 @@ use crate::watch::WatchRequest;
 ///
 /// A key's shard is decided by its *tag*, the text between its first `{` and the next `}`, or by
 /// the whole key if it has none. A request within one shard is atomic and linearizable. A request
-/// over several shards is so only in each of them.
+/// over several shards is so only in each of them. The repository's docs/rust-client.md has the
+/// guarantee of each request.
 ///
 /// Cloning is cheap, and all clones share their connections.
 ///
@@ -62,6 +63,29 @@ use crate::watch::WatchRequest;
 ///
 /// The options `requests_in_flight_max` and `output_bytes_max` apply to each connection, and
 /// `watch_window_bytes` is divided among the shards.
+///
+/// Each shard has its own users, so a connection logs in to each shard when it first uses that shard.
+/// A member needs about 100 ms for a client's first login to a shard, and almost no time after a
+/// reconnect. With credentials and many shards, raise `request_timeout` to cover the first request to
+/// all of them.
+///
+/// # Leases
+/// [`ShardedClient::lease_grant`] grants the same ID in every shard. Renewing and revoking go to every
+/// shard, so a lease costs as many writes as there are shards.
+///
+/// A *local* lease exists in one shard only, which is cheaper if all its keys have one tag.
+/// [`ShardedClient::put_with_ttl`] grants such a lease, and so does the client that
+/// [`ShardedClient::shard`] returns. Its ID begins with `10ca11` in hexadecimal. From that mark, any
+/// `ShardedClient` and `corestone ctl lease` know that the other shards never had the lease, so they
+/// can renew it and ask for its time to live.
+///
+/// A local lease lacks the mark if you chose its ID, or granted it through the keyspace name
+/// `NAME/SHARD`. Ask its own shard about such a lease, because the whole keyspace reports it as lost.
+///
+/// Resharding splits a local lease whose keys go to several shards, and its ID cannot show that. A
+/// keeper needs every shard once two have renewed the lease. Before that, and in a single renewal, one
+/// shard's success counts if no other confirms the lease. The keys in the others may then expire, so
+/// give keys with different tags a lease from `lease_grant`.
 ///
 /// # Errors
 /// As for [`Client`](Client#errors). A write that succeeded in only some shards fails with an
@@ -209,6 +233,9 @@ impl ShardedClient {
 
     /// Like [`ShardedClient::range`], but reads each shard as it was at `cursor`, or as it is now
     /// if the cursor has no position in it. Use it to read a long range in pages.
+    ///
+    /// In key order, reading a long range in pages transfers each key about twice, if a page has well
+    /// over 16 keys for each shard.
     ///
     /// # Errors
     /// See [`ShardedClient::range`].

@@ -65,6 +65,10 @@ impl ShardedWatch {
 
     /// The position after the last message that [`ShardedWatch::next`] returned. Pass it to
     /// [`ShardedClient::watch_after`](crate::ShardedClient::watch_after) to continue from there.
+    ///
+    /// In a shard without events, only progress notifications move the cursor. Set
+    /// [`progress_notify`](crate::WatchRequest::progress_notify) if you store cursors, so that compaction
+    /// does not overtake them.
     pub fn cursor(&self) -> &Cursor {
         &self.cursor
     }

@@ -1,5 +1,4 @@
-// Package manual tests the examples of docs/go-client.md and docs/reference/go-client.md, and the Go
-// recipes of docs/coordination.md.
+// Package manual tests the examples of docs/go-client.md, and the Go recipes of docs/coordination.md.
 package manual
 
 import (
@@ -13,11 +12,10 @@ import (
 	tc "corestone.example/corestone/internal/testcluster"
 )
 
-// The page's own commands build the Go code of both in a new module, and run the first program.
+// The page's own commands build its Go code in a new module, and run the first program.
 func TestTheExampleRunsOutsideTheCheckout(t *testing.T) {
 	checkout, outside := tc.Must(filepath.Abs("../../../.."))(t), t.TempDir()
 	page, blocks := tc.Must(os.ReadFile(checkout+"/docs/go-client.md"))(t), map[string]string{}
-	page = append(page, tc.Must(os.ReadFile(checkout+"/docs/reference/go-client.md"))(t)...)
 	for _, match := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
 		blocks[match[1]] += match[2]
 	}
