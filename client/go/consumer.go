@@ -52,7 +52,7 @@ func (s *Session) Consumer(name string, r Retries) *Consumer {
 }
 
 // Take is like [Session.Take], and also records that an attempt has begun. After a failure, it first rests for
-// up to 8 s.
+// 250 ms, and twice as long after each further one in a row, up to 8 s.
 func (c *Consumer) Take(ctx context.Context) (*Job, error) {
 	c.mu.Lock()
 	rest := time.Until(c.restsTill)

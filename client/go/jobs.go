@@ -61,6 +61,8 @@ func (j *Job) Compare() Compare { return j.hold.compare() }
 // matches [ErrOutcomeUnknown] means "not known yet", and another call of Finish waits for the same write. After
 // any other error, the job is not finished and returns to its queue. That error is [ErrExpired] if the job was
 // no longer held.
+//
+// If the session ends while the outcome is unknown, only the results show whether the job is finished.
 func (j *Job) Finish(ctx context.Context, results ...Op) error {
 	h := j.hold
 	txn := h.ifHeld(slices.Concat([]Op{DeleteRequest{Key: h.job}}, h.ownDeletions(), cloneOps(results, 1))...)

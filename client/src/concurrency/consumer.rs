@@ -84,7 +84,7 @@ impl Session {
 
 impl Consumer {
     /// Like [`Session::take`], and also records that an attempt has begun. After a failure, it first rests for
-    /// up to 8 s.
+    /// 250 ms, and twice as long after each further one in a row, up to 8 s.
     ///
     /// # Errors
     /// See [`Session::take`].

@@ -41,6 +41,9 @@ use crate::txn::{Txn, put};
 /// is an ordinary linearizable read, which does not show whether the lock is still held. Each write
 /// must stay within one shard.
 ///
+/// The lock's name must be shorter than 1,024 bytes. The repository's docs/reference/coordination.md
+/// says what a full store or a restore does to fences.
+///
 /// # Errors
 /// A call that the fence refuses fails with an error for which [`Error::is_fenced`] is true, and has changed
 /// nothing. A read is refused only if it has to raise the fence. See also
