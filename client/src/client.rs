@@ -174,6 +174,9 @@ impl Client {
     /// Reads a range of keys. To read all keys with a prefix, compute `range_end` with
     /// [`prefix_end`](crate::prefix_end). The prefix may be empty.
     ///
+    /// The read is linearizable. With `serializable: true`, the member reads its local state, which needs
+    /// no quorum but may be stale.
+    ///
     /// The response must fit in the member's memory for responses. Use [`Client::range_stream`] for
     /// a range that may be larger.
     ///

@@ -70,6 +70,9 @@ impl Client {
 
     /// Deletes a keyspace with all its keys, leases and users. This cannot be undone.
     ///
+    /// Its clients and watches then fail with code 5 (not found), even if the name is used again. Create a
+    /// new client to use the new keyspace.
+    ///
     /// # Errors
     /// [`Error::Status`] if there is no such keyspace, or it was not created at run time. See also
     /// [`Client`](Client#errors).

@@ -48,8 +48,17 @@ pub struct Options {
     pub endpoints: Vec<String>,
     /// The user to authenticate as. Each new connection authenticates once, which may take up to
     /// `request_timeout`. Default: none.
+    ///
+    /// Without TLS, the password travels in plain text. Credentials are accepted while the cluster has
+    /// authentication disabled, so you can deploy them before you enable it.
+    ///
+    /// [`Client::set_credentials`](crate::Client::set_credentials) replaces them. A refused login ends the
+    /// client's watches. If they must outlast a change of password, switch to a second user first.
     pub credentials: Option<Credentials>,
     /// The TLS configuration for `https` endpoints and endpoints without a scheme. Default: none.
+    ///
+    /// The server's certificate must be valid for the endpoint's host. `http://` endpoints never use TLS.
+    /// For a client certificate, build the configuration with `with_client_auth_cert`.
     #[cfg(feature = "tls")]
     pub tls: Option<std::sync::Arc<tokio_rustls::rustls::ClientConfig>>,
     /// The time limit for a request, including waiting for a connection and retries. Default: 7 s.

@@ -123,9 +123,8 @@ impl Job {
     /// # Errors
     /// One for which [`Error::is_outcome_unknown`] is true if the session cannot learn whether the job is finished.
     /// Only the results then show whether it is. After any other error, the job is not finished and returns to its
-    /// queue. That error is [`Error::LeaseExpired`] if the job was no longer held.
-    ///
-    /// See also [`Client::extended_txn`].
+    /// queue. That error is [`Error::LeaseExpired`] if the job was no longer held. See also
+    /// [`Client::extended_txn`].
     pub async fn finish_with(self, results: Vec<ExtendedOp<'_>>) -> Result<(), Error> {
         let Job { mut hold, consumer, session } = self;
         let attempt = hold.keep_attempt();
