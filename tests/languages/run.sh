@@ -64,9 +64,7 @@ cd "$work"
 python3 -m venv venv
 ln -s "$server" venv/bin/corestone
 export PATH=$work/venv/bin:$PATH PROTO=$root/net/proto PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
-block python 1 >mail.py
-block xml 1 >pom.xml
-block java 1 >Mail.java
+cp "$root"/docs/examples/{mail.py,pom.xml,Mail.java} .
 ! command -v ruff >/dev/null || ruff check --quiet --no-cache --isolated --select E4,E9,F mail.py
 run_block 3
 run_block 5
