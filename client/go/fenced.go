@@ -15,6 +15,7 @@ import (
 // Its reads are linearizable. Once the fence was raised, they do not check that the lock is still held.
 //
 // Raising the fence in a shard takes three round trips.
+//
 // The lock's name must be shorter than 1,024 bytes. See docs/reference/coordination.md for the permission
 // that a fence needs, and for what a full store or a restore does to it.
 type Fenced struct {
