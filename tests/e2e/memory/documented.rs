@@ -1,4 +1,5 @@
-//! Checks that the tables in docs/reference/limits.md match the constants in the code.
+//! Checks that the tables in docs/reference/limits.md and docs/design/bounds.md match the constants
+//! in the code.
 //!
 //! The constants are parsed from the source files, because many of them are private.
 
@@ -97,9 +98,9 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("REQUEST_TIMEOUT_BASE_US", Microseconds, "Time for a request"),
         ("SESSIONS_MAX", Count, "Connections per core"),
         ("READS_MAX", Count, "Reads in progress"),
-        ("READS_LOCAL_RESERVED", Count, "The part of those reads that is reserved for serializable ones"),
+        ("READS_LOCAL_RESERVED", Count, "The part of the reads in progress that is reserved for serializable ones"),
         ("STALLED_CLIENT_US_MAX", Microseconds, "Time without reading, while half of the budget is in use"),
-        ("STALLED_CLIENT_BYTES", Bytes, "Least that counts as reading in that time"),
+        ("STALLED_CLIENT_BYTES", Bytes, "Least that counts as reading"),
         ("SHARED_EVENTS_BYTES_MIN", Bytes, "Events while memory is short"),
         ("WATCH_CREDIT_BYTES", Bytes, "Unread events per stream"),
     ]),
@@ -191,13 +192,14 @@ fn written(value: u64, unit: Unit) -> String {
 
 #[test]
 fn the_page_of_limits_states_the_constants() {
-    let page = read("docs/reference/limits.md").replace("; ", " ").replace(", ", " ");
+    let pages = ["docs/reference/limits.md", "docs/design/bounds.md"].map(read).join("\n");
+    let pages = pages.replace("; ", " ").replace(", ", " ");
     let mut faults = Vec::new();
     for (file, bounds) in BOUNDS {
         let source = read(file);
         for (name, unit, row) in *bounds {
             let start = format!("| {} |", row.replace(", ", " "));
-            let cells = page.lines().find_map(|line| line.strip_prefix(&start));
+            let cells = pages.lines().find_map(|line| line.strip_prefix(&start));
             let stated = cells.and_then(|cells| cells.split('|').next());
             let value = constant(&source, name).map(|value| written(value, *unit));
             if !stated
@@ -209,9 +211,5 @@ fn the_page_of_limits_states_the_constants() {
             }
         }
     }
-    assert!(
-        faults.is_empty(),
-        "docs/reference/limits.md differs from the code:\n{}",
-        faults.join("\n")
-    );
+    assert!(faults.is_empty(), "the documented bounds differ:\n{}", faults.join("\n"));
 }
