@@ -1,6 +1,6 @@
 //! Checks the size of the kernel's pages, in which it caches the smaller pages of a store.
 //!
-//! Source: docs/reference/sizing.md.
+//! Source: docs/design/memory.md.
 
 use engine::page::map::PAGE_SIZE_BYTES;
 
