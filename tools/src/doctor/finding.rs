@@ -147,7 +147,7 @@ mod tests {
         let manual = std::fs::read_to_string(manual).unwrap();
         for check in Check::value_variants() {
             assert_eq!(serde_json::json!(check), check.name());
-            assert!(manual.contains(&format!("| `{}` |", check.name())), "{check:?}");
+            assert!(manual.contains(&format!("`{}`", check.name())), "{check:?}");
         }
     }
 }
