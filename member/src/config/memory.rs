@@ -3,7 +3,7 @@
 //!
 //! Invariant: a derived budget never keeps a member from starting.
 //!
-//! Source: docs/reference/sizing.md.
+//! Source: docs/reference/sizing.md and docs/design/memory.md.
 
 use shard::resource_plan::ResourcePlan;
 

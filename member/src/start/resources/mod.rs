@@ -3,7 +3,7 @@
 //!
 //! Invariant: an existing member is refused only for a need that is certain. Any other gets a warning.
 //!
-//! Source: docs/reference/sizing.md.
+//! Source: docs/reference/sizing.md and docs/design/runtime.md.
 
 mod disk_level;
 pub(crate) mod monitor;

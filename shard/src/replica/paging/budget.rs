@@ -10,7 +10,7 @@
 //! - A hosted group counts only its own memory. The default keyspace pays for what it shares,
 //!   and for the pools of the clients' memory.
 //!
-//! Source: docs/reference/sizing.md.
+//! Source: docs/reference/sizing.md and docs/design/memory.md.
 
 use engine::page::map::PAGE_SIZE_BYTES;
 
