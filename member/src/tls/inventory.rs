@@ -3,7 +3,7 @@
 //!
 //! Invariant: while a file is unusable, its last contents are listed, since those stay in use.
 //!
-//! Source: docs/reference/security.md.
+//! Source: docs/reference/security.md and docs/design/security.md.
 
 use std::path::{Path, PathBuf};
 

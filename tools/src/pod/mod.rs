@@ -7,7 +7,7 @@
 //! Invariant: a step may be killed at any point and run again. It derives its next action from the
 //! volume and from the other pods.
 //!
-//! Source: docs/reference/kubernetes.md.
+//! Source: docs/reference/kubernetes.md and docs/design/replication.md.
 
 mod announcement;
 mod bootstrap;

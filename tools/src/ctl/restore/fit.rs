@@ -3,7 +3,7 @@
 //!
 //! Invariant: a member that is down, or whose release does not report its space, causes only a warning.
 //!
-//! Source: docs/reference/backup.md.
+//! Source: docs/reference/backup.md and docs/design/keyspaces.md.
 
 use api::keyspace::KeyspaceKind;
 use net::etcd::method::Method;

@@ -3,7 +3,7 @@
 //! The estimate of a backup's size is a low one, and other files may grow meanwhile. So the restore sends only a
 //! quarter of what the fullest disk has above a margin, and then asks the members again.
 //!
-//! Source: docs/reference/backup.md.
+//! Source: docs/reference/backup.md and docs/design/keyspaces.md.
 
 use std::time::Duration;
 

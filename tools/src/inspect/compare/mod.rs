@@ -4,7 +4,7 @@
 //! Invariant: the exit status is 0 only if the steps keep every committed write that the compared
 //! members hold.
 //!
-//! Source: docs/reference/recovery.md.
+//! Source: docs/reference/recovery.md and docs/design/repair.md.
 
 mod choice;
 mod report;
