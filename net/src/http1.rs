@@ -383,6 +383,11 @@ impl Http1 {
         self.output.len()
     }
 
+    /// The memory that holds that output.
+    pub fn output_capacity_bytes(&self) -> usize {
+        self.output.capacity()
+    }
+
     /// Whether a chunked response should pause until the output has been taken.
     pub fn is_congested(&self) -> bool {
         AHEAD_SIZE_BYTES_MAX <= self.output.len()

@@ -15,6 +15,8 @@ use crate::{KvList, KvQueue};
 pub(super) struct LongResponses {
     queue: VecDeque<LongResponse>,
     size_bytes: usize,
+    /// The capacity that their buffers have beyond that.
+    unused_bytes: usize,
 }
 
 /// The unsent part of the body is `encoded[offset..]`, followed by `kvs`.
@@ -35,10 +37,16 @@ impl LongResponses {
         self.queue.len()
     }
 
-    /// The memory of the responses. Each counts in full until its last frame is taken.
+    /// The size of the responses. Each counts in full until its last frame is taken.
     #[inline]
     pub(super) fn size_bytes(&self) -> usize {
         self.size_bytes
+    }
+
+    /// The memory that holds them.
+    #[inline]
+    pub(super) fn capacity_bytes(&self) -> usize {
+        self.size_bytes + self.unused_bytes
     }
 
     /// Takes an unfinished frame from the end of `output`, where it begins at `start`. Only the shorter
@@ -60,6 +68,7 @@ impl LongResponses {
         let (offset, kvs) = (start + FRAME_HEADER_SIZE_BYTES, KvQueue::from(kvs));
         let size_bytes = encoded.len() + kvs.size_bytes();
         self.size_bytes += size_bytes;
+        self.unused_bytes += encoded.capacity() - encoded.len();
         self.queue.push_back(LongResponse { opcode, request_id, encoded, offset, kvs, size_bytes });
     }
 
@@ -73,16 +82,20 @@ impl LongResponses {
             oldest.pop_frame(end - output.len() - FRAME_HEADER_SIZE_BYTES, output);
         }
         if oldest.unsent_bytes() == 0 {
-            self.size_bytes -= oldest.size_bytes;
-            self.queue.pop_front();
+            self.remove_at(0);
         }
     }
 
     /// Drops the rest of a response. Returns whether there was any.
     pub(super) fn remove(&mut self, request_id: u64) -> bool {
         let position = self.queue.iter().position(|it| it.request_id == request_id);
-        let removed = position.and_then(|position| self.queue.remove(position));
-        removed.inspect(|it| self.size_bytes -= it.size_bytes).is_some()
+        position.map(|position| self.remove_at(position)).is_some()
+    }
+
+    fn remove_at(&mut self, position: usize) {
+        let removed = self.queue.remove(position).expect("the caller has found the response");
+        self.size_bytes -= removed.size_bytes;
+        self.unused_bytes -= removed.encoded.capacity() - removed.encoded.len();
     }
 }
 

@@ -394,6 +394,11 @@ impl Outbox {
         self.output.len() + self.long_responses.size_bytes()
     }
 
+    #[inline]
+    pub(super) fn capacity_bytes(&self) -> usize {
+        self.output.capacity() + self.long_responses.capacity_bytes()
+    }
+
     /// The bytes that are waiting to be sent, without the long responses that are sent frame by frame.
     pub fn output(&self) -> &[u8] {
         &self.output

@@ -228,6 +228,12 @@ impl WireSession {
         self.outbox.unsent_bytes()
     }
 
+    /// The memory that holds that output.
+    #[inline]
+    pub fn output_capacity_bytes(&self) -> usize {
+        self.outbox.capacity_bytes()
+    }
+
     /// Whether the handshake is complete and the session has not been closed.
     pub fn is_open(&self) -> bool {
         self.state == State::Open

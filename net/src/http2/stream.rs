@@ -203,15 +203,17 @@ pub struct Pending {
     taken: usize,
     /// Free the buffer whenever it is empty, because the connection has many streams.
     frees_buffers: bool,
+    /// The last result of [`Pending::recount`].
+    counted_bytes: usize,
 }
 
 /// Buffers that are shared with other streams, and the stream's own bytes between them.
 #[derive(Debug, Default)]
 struct Segments {
-    /// Each buffer, and whether it is shared.
-    queue: VecDeque<(Bytes, bool)>,
+    /// Each buffer with its capacity, which is 0 for a shared one.
+    queue: VecDeque<(Bytes, usize)>,
     size_bytes: usize,
-    shared_bytes: usize,
+    capacity_bytes: usize,
 }
 
 impl Pending {
@@ -221,9 +223,14 @@ impl Pending {
         segments_bytes + self.bytes.len() - self.taken
     }
 
-    /// Bytes waiting in buffers that are shared with other streams.
-    pub fn shared_bytes(&self) -> usize {
-        self.segments.as_ref().map_or(0, |segments| segments.shared_bytes)
+    /// Updates this queue's part of `total_bytes`, after a change. That part is the capacity of its own
+    /// buffers. [`Streams::spare_bytes`] counts the buffer of an empty queue.
+    #[inline]
+    pub fn recount(&mut self, total_bytes: &mut usize) {
+        let segments_bytes = self.segments.as_ref().map_or(0, |segments| segments.capacity_bytes);
+        let own_bytes = if self.bytes.is_empty() { 0 } else { self.bytes.capacity() };
+        *total_bytes -= std::mem::replace(&mut self.counted_bytes, segments_bytes + own_bytes);
+        *total_bytes += self.counted_bytes;
     }
 
     /// Whether nothing waits.
@@ -235,11 +242,12 @@ impl Pending {
     pub fn push_shared(&mut self, shared: Bytes) {
         assert!(!shared.is_empty());
         let segments = self.segments.get_or_insert_default();
+        let capacity_bytes = self.bytes.capacity();
         let own =
             Bytes::from(std::mem::take(&mut self.bytes)).slice(std::mem::take(&mut self.taken)..);
         segments.size_bytes += own.len() + shared.len();
-        segments.shared_bytes += shared.len();
-        segments.queue.extend([(own, false), (shared, true)]);
+        segments.capacity_bytes += capacity_bytes;
+        segments.queue.extend([(own, capacity_bytes), (shared, 0)]);
     }
 
     /// The buffer to append to.
@@ -256,14 +264,14 @@ impl Pending {
     /// Moves `size_bytes` from the front to `out`.
     pub fn take(&mut self, mut size_bytes: usize, out: &mut Vec<u8>) {
         while let Some(segments) = self.segments.as_mut().filter(|_| 0 < size_bytes) {
-            let (front, is_shared) = segments.queue.front_mut().expect("an empty queue is dropped");
+            let (front, capacity_bytes) = segments.queue.front_mut().expect("an empty queue is dropped");
             let count = size_bytes.min(front.len());
             out.extend_from_slice(&front[..count]);
             front.advance(count);
             size_bytes -= count;
             segments.size_bytes -= count;
-            segments.shared_bytes -= if *is_shared { count } else { 0 };
             if front.is_empty() {
+                segments.capacity_bytes -= *capacity_bytes;
                 segments.queue.pop_front();
             }
             if segments.queue.is_empty() {
@@ -473,11 +481,28 @@ mod tests {
             pending.push_shared(Bytes::from_static(b"CDE"));
             pending.push_shared(Bytes::from_static(b"FG"));
             pending.appendable().extend_from_slice(b"hi");
-            assert_eq!((pending.size_bytes(), pending.shared_bytes()), (8, 5));
+            assert_eq!(pending.size_bytes(), 8);
             while !pending.is_empty() {
                 pending.take(step.min(pending.size_bytes()), &mut out);
             }
-            assert_eq!((&out[..], pending.shared_bytes()), (&b"abCDEFGhi"[..], 0));
+            assert_eq!(out, b"abCDEFGhi");
+        }
+    }
+
+    #[test]
+    fn own_buffers_count_with_their_capacity_and_shared_ones_not_at_all() {
+        let (mut pending, mut out, mut total_bytes) = (Pending::default(), Vec::new(), 7);
+        let mut count = |pending: &mut Pending| {
+            pending.recount(&mut total_bytes);
+            total_bytes
+        };
+        pending.appendable().reserve_exact(1_000);
+        pending.appendable().extend_from_slice(b"ab");
+        assert_eq!(count(&mut pending), 1_007);
+        pending.push_shared(Bytes::from_static(b"CDE"));
+        for expected in [1_007, 7, 7] {
+            pending.take(1, &mut out);
+            assert_eq!(count(&mut pending), expected);
         }
     }
 

@@ -144,13 +144,16 @@ impl Session {
     }
 
     /// Charges the connection's own buffers. Lists and shared events carry their charges themselves.
+    ///
+    /// A buffer counts with its capacity. One that has doubled to hold 1.1 MiB takes 2 MiB, because the
+    /// allocator gives it freed memory, which is resident although the buffer never writes to it.
     #[inline]
     pub fn charge_output(&mut self) {
         let buffered_bytes = match &self.codec {
             Codec::Unknown(_) | Codec::Refused(_) => 0,
-            Codec::Grpc(grpc) => grpc.buffered_bytes(),
-            Codec::Http(http) => http.held_bytes(),
-            Codec::Binary(binary) => binary.buffered_bytes(),
+            Codec::Grpc(grpc) => grpc.output_capacity_bytes(),
+            Codec::Http(http) => http.output_capacity_bytes(),
+            Codec::Binary(binary) => binary.output_capacity_bytes(),
         };
         let heap_bytes = self.output.size_bytes(self.unsent_bytes, buffered_bytes);
         self.meter.output.resize(heap_bytes + self.meter.socket_output.size_bytes());
@@ -271,7 +274,7 @@ impl Session {
                 self.taken_us = context.now_us;
             }
             self.unsent_bytes += bytes.len();
-            self.output.on_handed_over(bytes.len());
+            self.output.on_handed_over(bytes.capacity());
             self.is_step_requested = false;
             fx.push(Effect::Transmit { connection, bytes });
         }

@@ -14,7 +14,7 @@ const IN_TRANSIT_BYTES_MAX: usize = 8 << 20;
 /// The accounting for one connection's output.
 #[derive(Default)]
 pub(super) struct OutputMeter {
-    /// The size of the last buffer handed to the driver, which frees it only when all of it is
+    /// The capacity of the last buffer handed to the driver, which frees it only when all of it is
     /// sent.
     last_buffer_bytes: usize,
     /// All bytes that the client has read.

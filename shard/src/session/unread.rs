@@ -42,8 +42,10 @@ impl Session {
             freed_bytes += if is_needed { stream.held_bytes } else { 0 };
             is_needed
         });
+        let charged_bytes = self.meter.output.size_bytes();
         self.end_unread(&streams, connection, context);
-        freed_bytes
+        // Their buffers may have been larger than their output.
+        freed_bytes.max(charged_bytes.saturating_sub(self.meter.output.size_bytes()))
     }
 
     pub(super) fn end_unread(

@@ -4,7 +4,7 @@
 //! looks there, and etcd erases it with its first write. The command that writes the file adds it, so it does not
 //! depend on the release of the member that sends the backup.
 //!
-//! Source: docs/reference/backup.md.
+//! Source: docs/format/backup.md.
 
 use std::fs::File;
 use std::io;

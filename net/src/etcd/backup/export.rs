@@ -130,6 +130,16 @@ impl Export {
         self.versions.window_size_bytes()
     }
 
+    /// The memory of the window, of the piece in progress, and of the copies of the leases and accounts.
+    pub fn size_bytes(&self) -> usize {
+        let Metadata { leases, auth, .. } = &self.metadata;
+        let output = self.output.iter().map(|it| it.bytes.capacity() + it.value.capacity());
+        self.window_size_bytes()
+            + leases.capacity() * size_of::<Lease>()
+            + auth.size_bytes()
+            + output.sum::<usize>()
+    }
+
     /// A number that changes when the export advances.
     pub fn place(&self) -> u64 {
         let events = self.events.as_ref().map_or(0, |events| events.scanned as u64 + 1);

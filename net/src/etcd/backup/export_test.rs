@@ -260,3 +260,14 @@ fn a_backup_has_the_puts_of_a_revision_whose_events_were_dropped() {
         assert_eq!((records, &names[1][..]), (expected, record::LACKS_DELETIONS));
     }
 }
+
+#[test]
+fn the_copy_of_the_leases_counts_as_memory() {
+    let mut engine = empty_store(u32::MAX);
+    let empty_bytes = Export::new(&engine).unwrap().size_bytes();
+    for id in 1..=KEYS {
+        apply(&mut engine, &Command::LeaseGrant { id, ttl_s: 60 });
+    }
+    let size_bytes = Export::new(&engine).unwrap().size_bytes();
+    assert!(empty_bytes + KEYS as usize * size_of::<Lease>() <= size_bytes);
+}

@@ -89,7 +89,7 @@ impl JsonPieces {
 
     /// The memory that encoded protobuf takes here.
     pub fn buffered_bytes(&self) -> usize {
-        self.input.len()
+        self.input.capacity()
     }
 
     /// The size of all pieces together. It is known only before the first piece of

@@ -275,9 +275,9 @@ impl Connection {
         self.transmit.output.len() + self.transmit.pending_bytes_total()
     }
 
-    /// The part of [`Connection::unsent_bytes`] that is not shared with other connections.
-    pub fn buffered_bytes(&self) -> usize {
-        self.unsent_bytes() - self.transmit.shared_total
+    /// The memory that holds [`Connection::unsent_bytes`], without what other connections share.
+    pub fn output_capacity_bytes(&self) -> usize {
+        self.transmit.output.capacity() + self.transmit.pending_capacity_total
     }
 
     /// The sending half, for responses that are sent outside a callback.

@@ -167,8 +167,8 @@ impl Transmit {
         let stream = &mut self.streams[slot];
         self.pending_total -= stream.pending.size_bytes();
         self.sendable_total -= stream.pending.size_bytes() - stream.unread_bytes();
-        self.shared_total -= stream.pending.shared_bytes();
         stream.pending.clear();
+        stream.pending.recount(&mut self.pending_capacity_total);
         // Thousands of streams may be reset at once, so stale entries are removed from the queue in
         // batches.
         if std::mem::take(&mut stream.queued)

@@ -120,6 +120,7 @@ impl Transmit {
     /// Counts bytes that were appended to the stream's pending ones.
     pub(super) fn on_pending(&mut self, slot: usize, size_bytes: usize) {
         self.pending_total += size_bytes;
+        self.streams[slot].pending.recount(&mut self.pending_capacity_total);
         if 0 < self.streams[slot].send_window {
             self.sendable_total += size_bytes;
             self.enqueue(slot);
@@ -171,9 +172,8 @@ impl Transmit {
             let begin = self.output.len();
             self.output.extend_from_slice(&[0; HEADER_SIZE_BYTES]);
             let pending = &mut self.streams[slot].pending;
-            let shared_bytes = pending.shared_bytes();
             pending.take(size_bytes, &mut self.output);
-            self.shared_total -= shared_bytes - pending.shared_bytes();
+            pending.recount(&mut self.pending_capacity_total);
             self.pending_total -= size_bytes;
             self.close_frame(slot, begin, size_bytes);
             self.sendable_total -= size_bytes + self.streams[slot].unread_bytes();

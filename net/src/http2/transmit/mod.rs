@@ -61,8 +61,8 @@ pub struct Transmit {
     pending_total: usize,
     /// The part of `pending_total` that waits for the connection, and not for a stream's own window.
     sendable_total: usize,
-    /// The part of `pending_total` that is shared with other streams.
-    pub(super) shared_total: usize,
+    /// The memory that holds the pending bytes, without the buffers that streams share.
+    pub(super) pending_capacity_total: usize,
     tail: Option<Tail>,
     is_memory_low: bool,
 }
@@ -98,7 +98,7 @@ impl Transmit {
             is_contended: false,
             pending_total: 0,
             sendable_total: 0,
-            shared_total: 0,
+            pending_capacity_total: 0,
             tail: None,
             is_memory_low: false,
         }
@@ -134,7 +134,6 @@ impl Transmit {
             self.headers.write_headers(stream, &mut self.output);
         }
         let size_bytes = head.len() + tail.len();
-        self.shared_total += tail.len();
         let pending = &mut self.streams[slot].pending;
         pending.appendable().extend_from_slice(&message_prefix(size_bytes));
         pending.appendable().extend_from_slice(head);

@@ -11,7 +11,8 @@
 //! Invariants:
 //! - A pin affects only when the leader proposes a step, never how an entry is applied.
 //! - An export is correct without its pin, because the store refuses to read a removed revision.
-//! - Every pin ends within bounds of time and bytes. None counts while a member is short of space.
+//! - An export's pin ends within bounds of time and bytes, and a watch's when a compaction passes its revision.
+//! - No pin holds back a step while a member is short of space.
 //!
 //! Source: docs/design/storage.md.
 

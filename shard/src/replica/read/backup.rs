@@ -34,7 +34,7 @@ pub(crate) struct Backup {
     file: SpillHandle,
     digest: DigestHandle,
     is_complete: bool,
-    /// The charge for the window.
+    /// The charge for the export.
     charge: Charge,
     pub started_us: u64,
     pub pin: Pin,
@@ -102,12 +102,12 @@ impl Backup {
             || digests.is_behind(&self.digest)
     }
 
-    /// Works on the next piece; `None` if it needs another slice. `windows` counts the window.
+    /// Works on the next piece; `None` if it needs another slice. `memory` counts the export.
     pub(super) fn step(
         &mut self,
         engine: &Engine,
         budget: &mut WorkBudget,
-        windows: &MemoryBudget,
+        memory: &MemoryBudget,
         (files, digests): (&mut SpillFiles, &mut Digests),
     ) -> Result<Result<Option<BackupPiece>, Reject>, PageError> {
         if self.export.is_finished() {
@@ -121,7 +121,7 @@ impl Backup {
         files.before_slice(&self.file, self.export.spill());
         let piece = self.export.step(engine, budget);
         files.after_slice(&mut self.file, self.export.spill());
-        windows.resize(&mut self.charge, self.export.window_size_bytes());
+        memory.resize(&mut self.charge, self.export.size_bytes());
         self.has_output |= matches!(piece, Ok(Ok(Some(_))));
         let message = |Piece { bytes, remaining_bytes }| {
             let bytes = Bytes::from(bytes);

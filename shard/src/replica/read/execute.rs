@@ -369,10 +369,10 @@ impl Executor<'_> {
         deadline_us: u64,
         budget: &mut WorkBudget,
     ) -> Result<Slice, PageError> {
-        let (now_us, ReadQueue { backup_windows, spill_files, digests, .. }) =
+        let (now_us, ReadQueue { backup_memory, spill_files, digests, .. }) =
             (self.cx.step.now_us(), &mut *self.queue);
         self.pins.on_advanced(&backup.pin, now_us);
-        let piece = backup.step(&self.cx.engine, budget, backup_windows, (spill_files, digests));
+        let piece = backup.step(&self.cx.engine, budget, backup_memory, (spill_files, digests));
         Ok(match piece? {
             Ok(Some(piece)) => Slice::Done(Outcome::Backup(Ok(Box::new(piece)))),
             Ok(None) if backup.awaits_worker(digests) => Slice::Parked,

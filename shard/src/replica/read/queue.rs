@@ -44,8 +44,8 @@ pub(crate) struct ReadQueue {
     parked: [VecDeque<Running>; 3],
     /// The budget that responses are charged to.
     pub(super) memory: MemoryBudget,
-    /// Counts the windows of backups, and limits nothing.
-    pub(super) backup_windows: MemoryBudget,
+    /// Counts the memory of backups, and limits nothing.
+    pub(super) backup_memory: MemoryBudget,
     pub spill_files: SpillFiles,
     pub digests: Digests,
     /// Renewals of expired leases, which wait for the outcome of the revocation, and calls that wait
@@ -93,7 +93,7 @@ pub(crate) struct Census {
 impl ReadQueue {
     /// A queue that counts responses against `memory`.
     pub fn new(memory: MemoryBudget) -> ReadQueue {
-        ReadQueue { memory, backup_windows: MemoryBudget::new(0, 0), ..ReadQueue::default() }
+        ReadQueue { memory, backup_memory: MemoryBudget::new(0, 0), ..ReadQueue::default() }
     }
 
     /// Records the read index of a round, and returns the round's reads.
@@ -324,7 +324,7 @@ impl ReadQueue {
 
     /// The memory in which backups order their keys, and their pieces that are not hashed yet.
     pub fn backup_size_bytes(&self) -> u64 {
-        (self.backup_windows.used_bytes() + self.digests.size_bytes()) as u64
+        (self.backup_memory.used_bytes() + self.digests.size_bytes()) as u64
     }
 
     /// Whether ranges of applied transactions are still being read.

@@ -226,7 +226,7 @@ impl BinarySession {
     pub fn held_bytes(&self) -> usize {
         let Backlogged { congested, unread } = &self.calls.backlogged;
         let backlogged = congested.iter().chain(unread).filter_map(|id| self.calls.watches.get(id));
-        self.buffered_bytes() + backlogged.map(Watch::backlog_bytes).sum::<usize>()
+        self.session.unsent_bytes() + backlogged.map(Watch::backlog_bytes).sum::<usize>()
     }
 
     /// The watches whose events wait for their client's credit.
@@ -253,9 +253,9 @@ impl BinarySession {
         }
     }
 
-    /// The part of `held_bytes` that is encoded in the connection's own buffer.
-    pub fn buffered_bytes(&self) -> usize {
-        self.session.unsent_bytes()
+    /// The memory of the connection's own buffers for output.
+    pub fn output_capacity_bytes(&self) -> usize {
+        self.session.output_capacity_bytes()
     }
 
     /// Whether other messages pass between the frames of a long response.

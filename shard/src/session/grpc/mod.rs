@@ -261,9 +261,9 @@ impl GrpcSession {
             + self.streams.iter().map(|(_, stream)| stream.held_bytes()).sum::<usize>()
     }
 
-    /// The part of `held_bytes` that is encoded in the connection's own buffers.
-    pub fn buffered_bytes(&self) -> usize {
-        self.connection.buffered_bytes()
+    /// The memory of the connection's own buffers for output.
+    pub fn output_capacity_bytes(&self) -> usize {
+        self.connection.output_capacity_bytes()
     }
 
     pub fn wants_input(&self) -> bool {

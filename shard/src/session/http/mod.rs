@@ -443,6 +443,11 @@ impl HttpSession {
         self.http.unsent_bytes()
     }
 
+    /// The memory of the connection's own buffer for output.
+    pub fn output_capacity_bytes(&self) -> usize {
+        self.http.output_capacity_bytes()
+    }
+
     /// Whether a probe is waiting for its response.
     pub fn has_pending_probe(&self) -> bool {
         matches!(self.pending, Some(Pending::Probe(..)))
