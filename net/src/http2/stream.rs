@@ -264,7 +264,8 @@ impl Pending {
     /// Moves `size_bytes` from the front to `out`.
     pub fn take(&mut self, mut size_bytes: usize, out: &mut Vec<u8>) {
         while let Some(segments) = self.segments.as_mut().filter(|_| 0 < size_bytes) {
-            let (front, capacity_bytes) = segments.queue.front_mut().expect("an empty queue is dropped");
+            let (front, capacity_bytes) =
+                segments.queue.front_mut().expect("an empty queue is dropped");
             let count = size_bytes.min(front.len());
             out.extend_from_slice(&front[..count]);
             front.advance(count);

@@ -38,19 +38,14 @@ pub fn limit_bytes() -> usize {
     cgroup_bytes().unwrap_or(BUDGET_BYTES / 3 * 4)
 }
 
-/// The member's memory budget.
-pub fn budget_bytes() -> usize {
-    limit_bytes() / 4 * 3
-}
-
 /// A heap of more than 1.2 times the budget fails a test.
 pub fn heap_bytes_max() -> usize {
-    budget_bytes() * 6 / 5
+    limit_bytes() / 4 * 3 * 6 / 5
 }
 
 /// The heap at which a flood stops in any case, to spare the machine.
 pub fn heap_bytes_stop() -> usize {
-    budget_bytes() * 3 / 2
+    limit_bytes() / 4 * 3 * 3 / 2
 }
 
 /// A cluster whose first member is tested.

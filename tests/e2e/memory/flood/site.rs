@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::clients::Clients;
 use super::plan::{Condition, Flood};
-use crate::host::{Host, PASSWORD, budget_bytes, heap_bytes_max};
+use crate::host::{Host, PASSWORD, heap_bytes_max};
 use crate::{MIB, TIMEOUT};
 
 /// The leases of each keyspace.
@@ -23,9 +23,8 @@ const MEASURABLE_BYTES: i64 = 24 << 20;
 const USED_BYTES: usize = 12 * MIB;
 /// The time for the gauges to catch up. They are sampled every 250 ms.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The kind `freed` is the measured rest of the heap, so memory without a charge would hide there. It may
-/// take the budget divided by this, because the pools whose buffers it keeps grow with the budget.
-const FREED_SHARE_MAX: usize = 4;
+/// The kind `freed` is the measured rest of the heap, so memory without a charge would hide there.
+const FREED_BYTES_MAX: i64 = 48 << 20;
 
 pub struct Site {
     host: Host,
@@ -108,7 +107,7 @@ impl Site {
         for (kind, size_bytes) in self.host.counted() {
             let grown = size_bytes - self.idle_counted.get(&kind).unwrap_or(&0);
             counted += grown;
-            is_charged &= kind != "freed" || grown <= (budget_bytes() / FREED_SHARE_MAX) as i64;
+            is_charged &= kind != "freed" || grown <= FREED_BYTES_MAX;
             if 1 << 20 <= grown.abs() {
                 kinds.push(format!("{kind} {:+}", grown >> 20));
             }
