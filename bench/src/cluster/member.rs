@@ -408,6 +408,15 @@ impl Member {
         self.end(Signal::KILL).map(drop)
     }
 
+    /// Stops the process with SIGSTOP. Only [`Member::kill`] may follow.
+    ///
+    /// # Errors
+    /// If the signal cannot be sent.
+    pub fn freeze(&self) -> Result<(), BenchError> {
+        kill_process(Pid::from_child(&self.process.child), Signal::STOP)
+            .map_err(io_error("freezing the member"))
+    }
+
     fn end(&mut self, signal: Signal) -> Result<ExitStatus, BenchError> {
         if !self.process.is_reaped {
             self.earlier = Usage { resident_bytes: Some(0), ..self.usage() };

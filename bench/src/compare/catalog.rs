@@ -100,9 +100,15 @@ pub(super) enum Disturbance {
     Hash,
     NewMember,
     LeaderKill,
+    /// The leader falls silent, and its connections stay open, as when its host fails.
+    LeaderFreeze,
 }
 
 impl Method {
+    pub fn ends_leader(self) -> bool {
+        self.disturbance().is_some_and(Disturbance::ends_leader)
+    }
+
     pub fn disturbance(self) -> Option<Disturbance> {
         match self {
             Method::Timeline(disturbance) => Some(disturbance),
@@ -130,7 +136,13 @@ impl Disturbance {
             Disturbance::Hash => "hash",
             Disturbance::NewMember => "new member's catch-up",
             Disturbance::LeaderKill => "leader kill",
+            Disturbance::LeaderFreeze => "frozen leader",
         }
+    }
+
+    /// Whether the cluster loses its leader for good.
+    pub fn ends_leader(self) -> bool {
+        matches!(self, Disturbance::LeaderKill | Disturbance::LeaderFreeze)
     }
 }
 
@@ -490,6 +502,16 @@ const BACKUP: Workload = Workload {
     ..PUT
 };
 
+const LEADER_KILL: Workload = Workload {
+    name: "leader-kill",
+    description: "500 puts/s through a SIGKILL of the leader",
+    method: Method::Timeline(Disturbance::LeaderKill),
+    data: Data::Empty("p", 256),
+    pacing: Pacing::Open { per_s: 500 },
+    larger_cluster: Extent::Quick,
+    ..BACKUP
+};
+
 const STEADY: Workload = Workload {
     name: "steady",
     description: "Puts of {size} on {keys} keys, at half of each server's capacity",
@@ -514,7 +536,7 @@ const STEADY_USED: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 48] = [
+pub(super) const WORKLOADS: [Workload; 49] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -828,13 +850,12 @@ pub(super) const WORKLOADS: [Workload; 48] = [
         binary: Extent::All,
         ..GET
     },
+    LEADER_KILL,
     Workload {
-        name: "leader-kill",
-        description: "500 puts/s through a SIGKILL of the leader",
-        method: Method::Timeline(Disturbance::LeaderKill),
-        data: Data::Empty("p", 256),
-        pacing: Pacing::Open { per_s: 500 },
-        larger_cluster: Extent::Quick,
-        ..BACKUP
+        name: "leader-freeze",
+        description: "500 puts/s through a SIGSTOP of the leader",
+        method: Method::Timeline(Disturbance::LeaderFreeze),
+        extent: Extent::All,
+        ..LEADER_KILL
     },
 ];

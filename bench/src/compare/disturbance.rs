@@ -1,5 +1,5 @@
 //! Disturbs a cluster that is under load: with a backup, a compaction, a hash, a new member or the
-//! death of its leader.
+//! loss of its leader.
 //!
 //! Invariant: a disturbance has a thread of its own, which is not joined after Ctrl-C, so that the run
 //! ends at once.
@@ -51,13 +51,14 @@ impl Event {
     ) -> Result<Event, BenchError> {
         let cluster = &mut contender.cluster;
         let endpoints = cluster.endpoints(Protocol::Grpc);
-        let member = if kind == Disturbance::LeaderKill { leader + 1 } else { leader };
+        let member = if kind.ends_leader() { leader + 1 } else { leader };
         let endpoint = endpoints[member % endpoints.len()].clone();
         let security = cluster.admin_security().clone();
         let probe_key = format!("{}probe", cluster.prefix());
         let mut joiner = None;
         match kind {
             Disturbance::LeaderKill => cluster.kill(leader)?,
+            Disturbance::LeaderFreeze => cluster.members()[leader].freeze()?,
             Disturbance::NewMember => {
                 // In practice a new member has another host, so it must not take the others' CPUs.
                 let cpus = Cores::allowed()?.of_load(cluster.description().cpus.len()).to_vec();
@@ -81,7 +82,9 @@ impl Event {
                     let added = learner.insert(Learner::add(&mut client, joiner, cpus)?);
                     added.catch_up(&mut client, &security)
                 }
-                Disturbance::LeaderKill => await_failover(&mut client, probe_key.as_bytes()),
+                Disturbance::LeaderKill | Disturbance::LeaderFreeze => {
+                    await_failover(&mut client, probe_key.as_bytes())
+                }
             };
             let ended_at = Instant::now();
             let _ = end.send(());

@@ -264,13 +264,13 @@ impl<'a> Fleet<'a> {
         if last.setup != job.setup
             || last.separates_protocols(self.arguments) != job.separates_protocols(self.arguments)
             || (last.workload.lists() && !workload.lists())
-            || last.workload.method == Method::Timeline(Disturbance::LeaderKill)
+            || last.workload.method.ends_leader()
             || [last, job].iter().any(|job| job.workload.method == Method::FewIops)
         {
             false
         } else if self.arguments.quick {
             let reads_history = matches!(workload.operation, Operation::Kubernetes { .. })
-                || workload.method.disturbance().is_some_and(|it| it != Disturbance::LeaderKill);
+                || workload.method.disturbance().is_some_and(|it| !it.ends_leader());
             !(has_history && reads_history)
         } else {
             !has_history && last.workload.data == workload.data

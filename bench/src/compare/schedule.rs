@@ -118,7 +118,7 @@ pub(super) fn jobs(arguments: &Arguments, setups: &[Setup]) -> (Vec<Job>, Vec<Sk
             let protocols = protocols(workload, arguments, wants_binary);
             jobs.push(Job { workload: *workload, setup, protocols });
         };
-        let kills = workload.method == Method::Timeline(Disturbance::LeaderKill);
+        let kills = workload.method.ends_leader();
         for (index, &setup) in setups.iter().enumerate() {
             // Remote targets of different sizes each get every workload.
             let is_first = index == 0 || arguments.is_remote();
@@ -194,10 +194,10 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
         Disturbance::NewMember if arguments.auth => {
             Some("No client can log in at a learner. Leave out --auth.")
         }
-        Disturbance::LeaderKill if arguments.is_remote() => {
+        kind if kind.ends_leader() && arguments.is_remote() => {
             Some("The members of a running cluster are never killed.")
         }
-        Disturbance::LeaderKill if setups.iter().all(|setup| setup.members < 3) => {
+        kind if kind.ends_leader() && setups.iter().all(|setup| setup.members < 3) => {
             Some("It needs three members. Add 3 to --members.")
         }
         _ => None,
@@ -266,7 +266,7 @@ mod tests {
         assert!(jobs.iter().all(|job| !matches!(job.workload.method, Method::Timeline(_))));
         let (_, skipped) =
             schedule(&format!("{target} --all --allow-backup --allow-compaction"), &[3]);
-        assert_eq!(skipped, ["put-few-iops", "steady-new-member", "leader-kill"]);
+        assert_eq!(skipped, ["put-few-iops", "steady-new-member", "leader-kill", "leader-freeze"]);
         let (jobs, _) = schedule(&format!("{target} --all"), &[3]);
         assert!(jobs.iter().all(|job| job.workload.method.disturbance().is_none()));
         assert!(jobs.iter().all(|job| job.workload.method != Method::Compacting));

@@ -75,11 +75,15 @@ fn trace(
         event_end = event.join()? - recorder.start;
     }
     let mut end = event_end + calm;
-    if kind == Disturbance::LeaderKill && !arguments.quick {
+    if kind.ends_leader() && !arguments.quick {
         end = end.max(event_start + LOST_CALL_TIME + arguments.round());
     }
     recorder.record_until(|elapsed| end <= elapsed)?;
     let trace = finish(contender, &running, recorder, event_start..event_end);
+    if kind == Disturbance::LeaderFreeze {
+        // This fails the calls that still wait for it.
+        contender.cluster.kill(leader)?;
+    }
     running.stop()?;
     trace
 }

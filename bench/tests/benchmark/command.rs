@@ -197,6 +197,24 @@ fn a_used_store_and_a_burst_are_measured_in_ticks() {
 }
 
 #[test]
+fn a_frozen_leader_is_replaced_only_after_an_election_timeout() {
+    let Some(etcd) = etcd_binary() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let words = "compare --out out --only leader-freeze --members 3 --quick --protocol grpc";
+    let mut command = bench(directory.path(), words);
+    command.arg("--etcd").arg(etcd).arg("--corestone").arg(corestone_binary());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let results = results(directory.path());
+    assert_eq!(results.timelines[0].traces.len(), 2);
+    for trace in &results.timelines[0].traces {
+        // A slow host can only lengthen the failover.
+        assert!(0.5 <= trace.event_end_s - trace.event_start_s, "{trace:?}");
+    }
+}
+
+#[test]
 fn a_limited_disk_is_measured_where_the_host_allows_it() {
     let Some(etcd) = etcd_binary() else { return };
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
