@@ -109,8 +109,8 @@ fn on_step_error(from: ReplicaId, error: &StepError, fx: &mut Effects) {
         let reason = format!(
             "log entry {} is committed here, but the leader {:x} has another one: the other \
              members went on from older copies of their data directories. To keep this member's \
-             history, stop them and start it with --force-new-cluster. To keep theirs, remove \
-             this member, add it again and start it on an empty directory",
+             history, stop them and start it with --force-new-cluster. To keep theirs, do \
+             that with one of them; see docs/disaster-recovery.md",
             index.0, from.0
         );
         return fx.push(Effect::Fail { reason });

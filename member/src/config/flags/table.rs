@@ -151,7 +151,7 @@ const STANDBY: &[Flag] = &[
     text("follow", "",
         "Comma-separated client URLs of an etcd or corestone cluster, the source. A new cluster \
          whose members all have this flag becomes a read-only standby of it. After the promotion, \
-         the flag has no effect."),
+         keep the flag while the source runs, because it protects the locks that are held there."),
     text("follow-cacert", "", "The CAs that sign the source's certificates.")
         .defaults_to("the system's CAs"),
     text("follow-cert", "", "The certificate to present to the source."),
