@@ -11,7 +11,7 @@ use crate::{corestone, run_in_pairs};
 
 pub const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
 /// The newest version that a release has frozen.
-const RELEASED_MAX: u64 = 14;
+const RELEASED_MAX: u64 = 15;
 const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=RELEASED_MAX;
 /// A member raises a lower cluster version to this one before it serves.
 pub const SERVED_MIN: u64 = 14;
@@ -77,7 +77,11 @@ fn assert_raised(member: &Member, format: u64) {
     let line = format!("\"ClusterVersion\" : {}\n", format.max(SERVED_MIN));
     for row in ctl(member).ok("keyspace list").lines() {
         let [name, shards, ..] = row.split(", ").collect::<Vec<_>>()[..] else { panic!("{row}") };
-        let user = if ["limited", "guarded"].contains(&name) { " --user=root:secret" } else { "" };
+        let user = if ["limited", "guarded", "inheriting"].contains(&name) {
+            " --user=root:secret"
+        } else {
+            ""
+        };
         for shard in 0..shards.parse::<u16>().unwrap() {
             let ctl = ctl(member).with(&format!("--keyspace={name}/{shard}{user}"));
             ctl.wait_for("endpoint status -w fields", &line);
@@ -164,6 +168,23 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             assert!(
                 status.lines().any(|it| it.contains("txn-ops") && it.contains("200")),
                 "{status}"
+            );
+        }
+        if 15 <= format {
+            let inheriting = ctl(&member).with("--keyspace=inheriting");
+            inheriting.fails("put key value", 1, "user name is empty");
+            inheriting.ok("--user=root:secret put key value");
+            let public = ctl(&member).with("--keyspace=public");
+            assert_eq!(public.ok("get --prefix ''"), "held\nvalue\n");
+            let before = public.ok("get --prefix many/ --rev=42 --count-only -w fields");
+            assert!(before.contains("\"Count\" : 5120\n"), "{before}");
+            let leases = public.ok("lease list");
+            let lease = public.ok(&format!("lease timetolive {}", leases.lines().last().unwrap()));
+            assert!(lease.contains("TTL(86400s)"), "{lease}");
+            let list = ctl(&member).ok("keyspace list");
+            assert!(
+                list.lines().any(|it| it.starts_with("public") && it.ends_with("open")),
+                "{list}"
             );
         }
         ctl(&member).ok("keyspace create added");

@@ -5,7 +5,7 @@ use kit::fields::id;
 use kit::namespace::Namespace;
 use kit::process::Release;
 
-use crate::formats::SERVED_MIN;
+use crate::formats::{NEWEST, SERVED_MIN};
 use crate::query::{member_id, retry_rpc};
 use crate::recording::{ALL, BEHIND, FIXED, FOLLOWER, LEADER, Recording, recorded_releases};
 use crate::{TIMEOUT, run_in_pairs};
@@ -31,9 +31,12 @@ fn open_each(early: usize, late: usize) {
     let Some(namespace) = Namespace::enter() else { return };
     for release in recorded_releases() {
         let mut recording = Recording::unpack(&namespace, &release);
+        // This tree's own release is recorded before it is listed.
+        let listed = Release::all().into_iter().find(|it| it.name == release);
+        let version = listed.map_or(NEWEST, |it| it.cluster_version.max(SERVED_MIN));
         for members in [&[BEHIND, early][..], &[late]] {
             recording.start(members);
-            recording.wait_for_version(members, SERVED_MIN);
+            recording.wait_for_version(members, version);
             recording.for_each(members, |group, member| {
                 assert_eq!(group.assert_acknowledged(member), early == LEADER, "{}", group.name);
                 group.assert_history(member);

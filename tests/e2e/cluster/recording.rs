@@ -31,7 +31,7 @@ pub const FOLLOWER: usize = 1;
 /// The member whose logs end with uncommitted puts.
 pub const LEADER: usize = 2;
 pub const ALL: [usize; 3] = [BEHIND, FOLLOWER, LEADER];
-/// The fixed keyspace.
+/// The keyspace with a port of its own. Releases before 0.3.0 made it a fixed keyspace.
 pub const FIXED: &str = "events";
 const LEASE_TTL_S: i64 = 86_400;
 
@@ -207,15 +207,17 @@ impl Group {
     }
 
     fn page_file(&self, member: &Member) -> Option<PathBuf> {
-        let Some((_, shard)) = self.name.split_once('/') else {
-            return Some(member.data_directory().join(format!("{}.pages", self.name)));
-        };
-        // The files are named by the IDs of their groups, which rise with the shard's number.
+        let own = member.data_directory().join(format!("{}.pages", self.name));
+        if own.exists() {
+            return Some(own);
+        }
+        // The other files are named by the IDs of their groups, which rise in the order of creation.
         let entries = member.data_directory().join("groups").read_dir().ok()?;
         let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
         files.retain(|path| path.extension().is_some_and(|it| it == "pages"));
         files.sort();
-        files.into_iter().nth(shard.parse().unwrap())
+        let from_last = ["parts/1", "parts/0", FIXED].iter().position(|it| *it == self.name)?;
+        files.into_iter().nth_back(from_last)
     }
 
     fn newest_checkpoint(&self, member: &Member) -> Option<Meta> {
