@@ -1,7 +1,7 @@
 #!/usr/bin/env -S python3 -B
 """Builds the manual as a searchable site in target/site, and checks it. It needs mdbook and lychee.
 
-It fails if the index lacks a page, or if a link or an anchor in the site leads nowhere. Links to other
+It fails if the indexes lack a page, or if a link or an anchor in the site leads nowhere. Links to other
 hosts are not followed.
 """
 
@@ -15,10 +15,14 @@ from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
 
-from contents import INDEX, ROOT, SECTIONS, pages, read, resolve
+from contents import CONTRIBUTORS_INDEX, INDEX, ROOT, SECTIONS, pages, read, resolve
 
 # mdBook also copies the first page to the site's root, so that page must be in the repository's.
-FRONT_PAGES = {"README.md": "corestone", INDEX: "The manual"}
+FRONT_PAGES = {
+    "README.md": "corestone",
+    INDEX: "The manual",
+    CONTRIBUTORS_INDEX: "The contributors' book",
+}
 SITE = ROOT / "target/site"
 
 
@@ -35,7 +39,7 @@ def check_index(listed: list[str], files: set[str]) -> None:
     faults |= {f"lists {path}, which does not exist" for path in listed if path not in files}
     faults |= {f"lists {path} more than once" for path in listed if listed.count(path) > 1}
     if faults:
-        sys.exit("\n".join(f"{INDEX} {fault}" for fault in sorted(faults)))
+        sys.exit("\n".join(f"{INDEX} or {CONTRIBUTORS_INDEX} {fault}" for fault in sorted(faults)))
 
 
 def sidebar() -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Reads the list of the manual's pages from docs/README.md, which is the only such list."""
+"""Reads the pages of the users' and the contributors' book from their indexes, which are the only such lists."""
 
 import os
 import re
@@ -7,7 +7,13 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = "docs/README.md"
-SECTIONS = ["Start", "Move from etcd", "Use", "Operate", "Recover", "Reference", "Internals"]
+CONTRIBUTORS_INDEX = "docs/design/README.md"
+# The sections of each index.
+BOOKS = {
+    INDEX: ["Start", "Move from etcd", "Use", "Operate", "Recover", "Reference"],
+    CONTRIBUTORS_INDEX: ["The code", "Design", "Formats", "Tests"],
+}
+SECTIONS = [section for sections in BOOKS.values() for section in sections]
 
 
 class Page(NamedTuple):
@@ -28,17 +34,22 @@ def resolve(path: str, link: str) -> str:
     return os.path.normpath(Path(path).parent / link)
 
 
-def pages(sections: list[str] = SECTIONS) -> list[Page]:
-    """Returns the pages of these sections, in the index's order."""
+def pages_of(index: str) -> list[Page]:
     found = []
     section = group = ""
-    for line in read(INDEX).splitlines():
+    for line in read(index).splitlines():
         if line.startswith("## "):
             section, group = line.removeprefix("## "), ""
         elif line.startswith("### "):
             group = line.removeprefix("### ")
         elif item := re.match(r"- \[(.+?)\]\((.+?)\)", line):
-            found.append(Page(section, group, item[1], resolve(INDEX, item[2])))
-    if list(dict.fromkeys(page.section for page in found)) != SECTIONS:
-        raise SystemExit(f"{INDEX} must list its pages under these headings: {', '.join(SECTIONS)}")
-    return [page for page in found if page.section in sections]
+            found.append(Page(section, group, item[1], resolve(index, item[2])))
+    if list(dict.fromkeys(page.section for page in found)) != BOOKS[index]:
+        headings = ", ".join(BOOKS[index])
+        raise SystemExit(f"{index} must list its pages under these headings: {headings}")
+    return found
+
+
+def pages(sections: list[str] = SECTIONS) -> list[Page]:
+    """Returns the pages of these sections, in the order of the indexes."""
+    return [page for index in BOOKS for page in pages_of(index) if page.section in sections]
