@@ -229,6 +229,7 @@ mod tests {
                     || workload.extent == Extent::Default && flags == "--quick";
                 let is_left_out = is_long
                     || workload.name.starts_with("watch-resume")
+                    || workload.name == "leader-freeze"
                     || ["counter", "queue", "jobs", "put-beside-idle", "put-few-iops", "burst"]
                         .contains(&workload.name);
                 assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_left_out);

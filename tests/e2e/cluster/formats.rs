@@ -183,7 +183,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             assert!(lease.contains("TTL(86400s)"), "{lease}");
             let list = ctl(&member).ok("keyspace list");
             assert!(
-                list.lines().any(|it| it.starts_with("public") && it.ends_with("open")),
+                list.lines().any(|it| it.starts_with("public") && it.ends_with("(marked open)")),
                 "{list}"
             );
         }
