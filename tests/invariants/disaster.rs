@@ -218,7 +218,7 @@ fn a_newer_copy_that_starts_late_exits_and_names_both_remedies() {
     group.run_until("it ends", |group| group.member(2).has_exited);
     assert!(
         has_warned(&mut group, 2, "--force-new-cluster")
-            && has_warned(&mut group, 2, "add it again")
+            && has_warned(&mut group, 2, "To keep theirs, do that with one of them")
     );
     group.kill(2);
     put(&mut group, 0, b"the others go on");
