@@ -383,7 +383,7 @@ impl Http1 {
         self.output.len()
     }
 
-    /// The memory that holds that output.
+    /// The memory that holds the output which the caller has not taken yet.
     pub fn output_capacity_bytes(&self) -> usize {
         self.output.capacity()
     }

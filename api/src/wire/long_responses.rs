@@ -15,7 +15,7 @@ use crate::{KvList, KvQueue};
 pub(super) struct LongResponses {
     queue: VecDeque<LongResponse>,
     size_bytes: usize,
-    /// The capacity that their buffers have beyond that.
+    /// The capacity of the encoded buffers that holds no data.
     unused_bytes: usize,
 }
 
@@ -43,7 +43,7 @@ impl LongResponses {
         self.size_bytes
     }
 
-    /// The memory that holds them.
+    /// The memory that holds the responses.
     #[inline]
     pub(super) fn capacity_bytes(&self) -> usize {
         self.size_bytes + self.unused_bytes

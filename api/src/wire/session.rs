@@ -228,7 +228,7 @@ impl WireSession {
         self.outbox.unsent_bytes()
     }
 
-    /// The memory that holds that output.
+    /// The memory that holds the output which has not been taken yet.
     #[inline]
     pub fn output_capacity_bytes(&self) -> usize {
         self.outbox.capacity_bytes()

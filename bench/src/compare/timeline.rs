@@ -81,7 +81,7 @@ fn trace(
     recorder.record_until(|elapsed| end <= elapsed)?;
     let trace = finish(contender, &running, recorder, event_start..event_end);
     if kind == Disturbance::LeaderFreeze {
-        // This fails the calls that still wait for it.
+        // The load can stop only once the calls that wait for the frozen member have failed.
         contender.cluster.kill(leader)?;
     }
     running.stop()?;

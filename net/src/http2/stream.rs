@@ -203,7 +203,7 @@ pub struct Pending {
     taken: usize,
     /// Free the buffer whenever it is empty, because the connection has many streams.
     frees_buffers: bool,
-    /// The last result of [`Pending::recount`].
+    /// This queue's part of the total that [`Pending::recount`] maintains.
     counted_bytes: usize,
 }
 
