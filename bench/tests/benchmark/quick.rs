@@ -121,8 +121,15 @@ fn check_coverage(results: &Results) {
     let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
     listed.retain(|name| !name.starts_with("watch-resume"));
-    let on_request =
-        ["put-large-store", "put-few-iops", "put-beside-idle", "counter", "queue", "jobs"];
+    let on_request = [
+        "put-large-store",
+        "put-few-iops",
+        "put-beside-idle",
+        "counter",
+        "queue",
+        "jobs",
+        "leader-freeze",
+    ];
     let not_quick = ["get-used", "list-used", "get-1kib", "put-1kib", "burst"];
     let light = ["watch-replay", "keep-alive", "idle-leases", "put-rare"];
     assert!(on_request.iter().chain(&not_quick).chain(&light).all(|name| listed.remove(name)));
