@@ -225,11 +225,13 @@ fn write_wal(
     writer.append_hard_state(group, HardState { term: TERM, vote: leader.member_id, commit });
     member.disk.add_wals(core + 1);
     let files = &mut member.disk.wals[core];
-    let file = writer.wants_segment().expect("a new WAL needs a segment");
-    perform(files, WalStep::Create(file));
-    writer.segment_ready(file.id);
     while !writer.is_empty() {
-        let write = writer.finish_frame().expect("the segment has capacity");
+        let Some(write) = writer.finish_frame() else {
+            let file = writer.wants_segment().expect("the next frame needs a segment");
+            perform(files, WalStep::Create(file));
+            writer.segment_ready(file.id);
+            continue;
+        };
         writer.synced(write.end);
         perform(files, WalStep::Write(write));
     }
@@ -238,7 +240,6 @@ fn write_wal(
 
 /// A log has one of these numbers of committed entries after its first ones, unless it reaches `TAIL_BYTES_MAX`.
 const TAIL_ENTRIES: [usize; 4] = [0, 200, 800, 2_000];
-/// With its uncommitted entries, a log fits the smallest segment.
 const TAIL_BYTES_MAX: usize = 640 << 10;
 const UNCOMMITTED_MAX: usize = 30;
 /// A compaction keeps this many revisions.
