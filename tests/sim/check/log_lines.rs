@@ -42,6 +42,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Maintenance, "abandoned a database snapshot before the client had all of it"),
     (Cause::Maintenance, "a backup cannot use a temporary file"),
     (Cause::SmallQuota, "the store has reached"),
+    (Cause::SmallQuota, "writes wait while space is being freed"),
     (Cause::SmallQuota, "refused an append"),
     (Cause::SmallQuota, "alarm raised"),
     (Cause::SmallQuota, "an alarm is still raised"),
