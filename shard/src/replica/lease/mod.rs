@@ -38,7 +38,9 @@ use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US};
 use crate::metrics::{Metrics, Scalar};
 
 /// The work of one slice of a load, or of the expiries that one step proposes. Each counts as served work.
+/// It is also the most leases in one entry of renewals or releases, because one step applies the whole entry.
 const SLICE_UNITS: u32 = 512;
+const _: () = assert!(SLICE_UNITS as usize <= engine::limits::LEASE_RENEWALS_MAX);
 /// One work unit loads this many deadlines, or frees `FREED_PER_UNIT` of those from before the load.
 const LOADED_PER_UNIT: usize = 2;
 const FREED_PER_UNIT: usize = 32;

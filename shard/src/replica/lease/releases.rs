@@ -12,7 +12,6 @@
 //! Source: docs/design/leases.md.
 
 use api::Command;
-use engine::limits::LEASE_RENEWALS_MAX;
 
 use super::SLICE_UNITS;
 use super::clock::LeaseClock;
@@ -20,8 +19,6 @@ use crate::limits::EXPIRY_SCAN_US;
 use crate::replica::state::context::Context;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
-
-const _: () = assert!(SLICE_UNITS as usize <= LEASE_RENEWALS_MAX);
 
 #[derive(Debug, Default)]
 pub(super) struct Releases {

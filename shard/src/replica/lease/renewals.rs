@@ -13,9 +13,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use api::{Charge, Command};
-use engine::limits::LEASE_RENEWALS_MAX;
 
-use super::{Leases, can_hold};
+use super::{Leases, SLICE_UNITS, can_hold};
 use crate::call::{Call, Origin, Outcome, Unavailable};
 use crate::ids::{ConnectionId, CoreId};
 use crate::limits::READS_MAX;
@@ -139,7 +138,7 @@ impl Leases {
             return;
         }
         log.batch += 1;
-        let (batch, count) = (log.batch, log.renewals.len().min(LEASE_RENEWALS_MAX));
+        let (batch, count) = (log.batch, log.renewals.len().min(SLICE_UNITS as usize));
         let ids = log.renewals.range(..count).filter(|it| it.is_known).map(|it| it.id);
         let command = match can_hold(cx) {
             true => Command::LeaseAges {
