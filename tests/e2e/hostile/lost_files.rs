@@ -158,8 +158,11 @@ fn a_member_leaves_the_replacement_of_its_directory_alone() {
     let (ctl, data) = (Tool::ctl(&member), member.data_directory());
     ctl.ok("put key kept");
     wait_for_spare_segment(&data);
+    // A checkpoint during the copy would leave the copied WAL behind the copied pages.
+    member.pause();
     replace_with_copy(&data);
     let replacement = tree(&data);
+    member.resume();
     assert!(!(0..200).all(|_| put_large(&ctl).is_success()));
     member.terminate();
     assert!(tree(&data) == replacement);
