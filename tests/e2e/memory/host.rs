@@ -87,7 +87,9 @@ impl Host {
 
     pub fn create(&self, keyspace: &str, flags: &[&str]) -> Tenant {
         let words = [&["keyspace", "create", keyspace], flags].concat();
-        Tool::ctl_within(self.member(), TIMEOUT).run_words(&words).succeeds();
+        // An emulated host can take longer to connect than the default allows.
+        let ctl = Tool::ctl_within(self.member(), TIMEOUT).with("--dial-timeout=60s");
+        ctl.run_words(&words).succeeds();
         self.tenant(keyspace)
     }
 
