@@ -67,8 +67,10 @@ if [ $$ != 1 ]; then
     status=0
     (
         create_cgroups || fail "cannot create cgroups"
+        # The image's notices need cargo.
         exec timeout --foreground --signal KILL 40m "${namespaces[@]}" --wd "$work" \
             env -i PATH="$PATH" HOME="$work" CORESTONE_TEST_SKIPS="${CORESTONE_TEST_SKIPS:-}" \
+            CARGO_HOME="${CARGO_HOME:-$HOME/.cargo}" RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" \
             CORESTONE_TEST_RELEASES="${CORESTONE_TEST_RELEASES:+$(realpath -m "$CORESTONE_TEST_RELEASES")}" \
             CORESTONE_TEST_ETCD="${CORESTONE_TEST_ETCD:+$(realpath -m "$CORESTONE_TEST_ETCD")}" "$(realpath "$0")" "$@"
     ) &
